@@ -12,9 +12,8 @@ jq -c 'select(.cause)' "$results" | while read -r cause; do
     jq -r '"### \(.cause), seeds \([.failures[].seed | tostring] | join(", "))\n"' <<<"$cause" | cut -c1-200
     report=$(dirname "$(jq -r .smallest <<<"$cause")")/report.txt
     if [ -f "$report" ]; then
-        # Its first paragraph: which property broke, which faults that needs, and last where the nearest run that passes
-        # differs.
-        sed '/^$/,$d' "$report" | sed -n '1p;2p;${2!p}'
+        # Which property broke, where the run went wrong, and which faults that needs.
+        head -n 3 "$report"
         echo
     fi
     jq -r '"```\n\(.repro)\n```"' <<<"$cause"

@@ -7,7 +7,7 @@ use std::fmt;
 use std::panic::{self, AssertUnwindSafe};
 use std::sync::Once;
 
-use crate::check::Facts;
+use crate::check::{Facts, Violation};
 use crate::decisions;
 use crate::effort;
 use crate::options::{Case, Options};
@@ -183,23 +183,8 @@ pub fn run_at_most(case: Case, verbose: bool, events_max: u64) -> SeedReport {
         let world = world.insert(World::new(seed, options, verbose).with_policies(policies));
         world.run_until(events_max)
     };
-    let ended = decisions::with_chance(chance, || caught(true, run));
-    let (failure, has_panicked) = match ended {
-        Ok(violation) => {
-            let failure = violation.map(|violation| Failure {
-                checker: violation.property.to_owned(),
-                message: shortened(&violation.detail),
-            });
-            (failure, false)
-        }
-        Err(panic) => {
-            let failure = Failure {
-                checker: PANICKED.to_owned(),
-                message: shortened(&panic.said.replace('\n', " ")),
-            };
-            (Some(failure), true)
-        }
-    };
+    let failure = decisions::with_chance(chance, || failure_of(run));
+    let has_panicked = failure.as_ref().is_some_and(|it| it.checker == PANICKED);
     if let Some(failure) = &failure {
         record::add(|record| record.fail(&failure.checker, &failure.message));
     }
@@ -217,6 +202,18 @@ pub fn run_at_most(case: Case, verbose: bool, events_max: u64) -> SeedReport {
         facts: outcome.map_or_else(Facts::new, |outcome| outcome.facts),
         failure,
     }
+}
+
+/// Does something that may break a property, or panic.
+pub(crate) fn failure_of(run: impl FnOnce() -> Option<Violation>) -> Option<Failure> {
+    let (checker, message) = match caught(true, run) {
+        Ok(violation) => violation.map(|it| (it.property, it.detail))?,
+        Err(panic) => (PANICKED, panic.said.replace('\n', " ")),
+    };
+    Some(Failure {
+        checker: checker.to_owned(),
+        message: shortened(&message),
+    })
 }
 
 /// A failure's text, not longer than a screen.

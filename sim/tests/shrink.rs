@@ -3,14 +3,15 @@
 
 use std::time::Duration;
 
-use quorate_core::museum::{Bug, find, plant};
-use quorate_sim::cause::Cause;
+use quorate_core::museum::{Bug, find, plant, with_strikes};
+use quorate_sim::cause::{Cause, Origin};
 use quorate_sim::effort::worth;
 use quorate_sim::museum::{Hunt, Sorted, TRAIL_SEEDS};
 use quorate_sim::options::{Case, Options};
 use quorate_sim::run::{catch_panics, run_scenario};
 use quorate_sim::scenario::{Scenario, write};
 use quorate_sim::shrink::{Failing, Shrinker, make_sayable, run_case};
+use quorate_sim::world::Occasion;
 
 #[test]
 fn a_planted_bug_leaves_a_small_scenario_that_fails_until_it_is_mended() {
@@ -76,7 +77,7 @@ fn what_is_said_about_a_failure_is_what_the_bug_does() {
         assert!(
             explained.is_right(hunt.exhibit),
             "{id}: {:?}",
-            explained.needed()
+            explained.cause.needed()
         );
         let distance = explained.distance();
         assert!(distance.is_some_and(|it| it <= 10), "{id}: {distance:?}");
@@ -86,14 +87,32 @@ fn what_is_said_about_a_failure_is_what_the_bug_does() {
 #[test]
 fn failures_are_put_together_by_their_bugs() {
     catch_panics();
-    let sorted = Sorted::find(&hunts(&["B05", "B11"]), 4, TRAIL_SEEDS, 200, 1, |_| {});
-    assert_eq!(sorted.bugs.len(), 8);
-    let groups: Vec<_> = (0..sorted.groups.0.len())
-        .map(|it| sorted.bugs_of(it))
-        .collect();
-    assert!(groups.iter().all(|bugs| bugs.len() == 1), "{groups:?}");
-    // Which runs fail changes with the core, and one in twenty may stand alone.
-    assert!(sorted.right() >= 6, "{groups:?}");
+    // Two break `raft.promise`, and two lose what was synced.
+    let hunts = hunts(&["B08", "B09", "B10", "B17"]);
+    let sorted = Sorted::find(&hunts, 5, TRAIL_SEEDS, 200, 2, |_| {});
+    assert_eq!((sorted.bugs.len(), sorted.right()), (20, 20), "{sorted:#?}");
+}
+
+#[test]
+fn damage_is_traced_back_to_the_step_that_did_it() {
+    catch_panics();
+    for (hunt, occasion) in hunts(&["B17", "B23"])
+        .iter()
+        .zip([Occasion::Sync, Occasion::Image])
+    {
+        let latent = (0..100).find_map(|seed| {
+            let origin = hunt.with_bug(|| Origin::find(&hunt.case(seed)))?;
+            origin.is_latent.then(|| (hunt.case(seed), origin))
+        });
+        let (case, origin) = latent.expect("it mostly shows late");
+        let (_, struck) = hunt.with_bug(|| with_strikes(usize::MAX, || run_case(&case, u64::MAX)));
+        assert!(
+            struck.iter().any(|it| it.abs_diff(origin.event) <= 1),
+            "{origin:?}: {struck:?}"
+        );
+        assert_eq!(origin.occasion, occasion);
+        assert_eq!(Origin::find(&case), None, "it holds without the bug");
+    }
 }
 
 #[test]

@@ -147,7 +147,21 @@ impl View {
         open_all(self.stored_history(from, limit))
     }
 
-    /// The same rows, still to be opened.
+    /// The first revision, from the compact revision on, with a key that the index lacks. A sound store has none. For
+    /// simulations: it looks at all these rows under the lock.
+    pub fn first_unindexed(&self) -> Option<Revision> {
+        let state = self.shared.read();
+        let rows = rows(
+            &state,
+            (state.compacted, 0),
+            (state.revision + 1, 0),
+            usize::MAX,
+        );
+        let is_lost = |row: &&StoredRow| state.index.find(&state.arena, row.key()).is_err();
+        rows.iter().find(is_lost).map(|row| Revision(row.main))
+    }
+
+    /// The rows of [`Self::history`], still to be opened.
     pub(crate) fn stored_history(&self, from: (i64, i64), limit: usize) -> Vec<StoredRow> {
         let state = self.shared.read();
         let to = (state.revision + 1, 0);

@@ -270,6 +270,15 @@ impl Hub {
         behind.max().unwrap_or(0)
     }
 
+    /// The first revision that a watch may still be told of. `None` if it is over, or while a response is sent in parts.
+    pub fn cursor(&self, id: StreamId, watch_id: i64) -> Option<i64> {
+        let stream = self.streams.get(&id).filter(|it| it.parts.is_empty())?;
+        let watcher = &self.watchers[stream.watches.get(&watch_id)?];
+        let is_live = matches!(watcher.feed, Feed::Live(_));
+        let after_all = watcher.first.max(self.revision + 1);
+        watcher.next().or(is_live.then_some(after_all))
+    }
+
     /// Checks every invariant; panics with the name of the one that does not hold.
     pub fn check(&self) {
         let (mut pending, mut live) = (0, 0);

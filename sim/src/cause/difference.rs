@@ -119,7 +119,7 @@ impl Difference {
 }
 
 /// A line of the trace without the room between its columns, and not longer than one of text.
-pub(super) fn short(line: &str) -> String {
+fn short(line: &str) -> String {
     let words: Vec<_> = line.split_whitespace().collect();
     words.join(" ").chars().take(100).collect()
 }

@@ -5,17 +5,18 @@
 //!
 //! | File | Tells |
 //! |---|---|
+//! | `origin.rs` | the step at which the run went wrong, and what was wrong then |
 //! | `needs.rs` | which faults are needed, which are not, which only in this order |
 //! | `nearest.rs` | how likely the failure was at each moment, and the nearest run that passes |
 //! | `difference.rs` | the first state in which that one differs, on which member, and what led there |
-//! | `groups.rs`, `alike.rs` | which failures have the same cause |
+//! | `groups.rs` | which failures have the same cause |
 //! | `text.rs` | all of that, for people |
 
-pub mod alike;
 mod difference;
 mod groups;
 mod nearest;
 mod needs;
+mod origin;
 #[cfg(test)]
 mod tests;
 pub mod text;
@@ -27,13 +28,16 @@ use crate::run::Failure;
 use crate::shrink::{Failing, Trial, run_case};
 
 pub use difference::{Difference, State, compare};
-pub use groups::{Group, Groups};
-pub use nearest::{Likelihood, Nearest, nearest};
+pub use groups::{Group, group};
+pub use nearest::{Likelihood, Nearest};
 pub use needs::{Necessity, Need, Share, needs};
+pub use origin::Origin;
 
 /// Everything that is known about a failure.
 #[derive(Clone, Debug)]
 pub struct Cause {
+    /// Where it went wrong.
+    pub origin: Origin,
     /// Its faults, in the order of the plan.
     pub faults: Vec<Necessity>,
     /// How likely the failure was, from the beginning to the end.
@@ -47,25 +51,30 @@ pub struct Cause {
 impl Cause {
     /// Finds out, with so many threads.
     pub fn find(failing: &Failing, jobs: usize) -> Self {
-        let faults = needs(failing, jobs);
-        let (curve, mut near) = nearest(failing, jobs);
-        near = nearest::latest(failing).or(near);
-        near = near.or_else(|| nearest::without_a_fault(failing, &faults));
-        let difference = near.as_ref().and_then(|it| compare(failing, it));
+        Self::with_faults(failing, needs(failing, jobs), jobs)
+    }
+
+    /// The same, where it is known which faults are needed.
+    pub(crate) fn with_faults(failing: &Failing, faults: Vec<Necessity>, jobs: usize) -> Self {
+        let origin = Origin::find(&failing.case).expect("a case that failed fails again");
+        let curve = nearest::curve(failing, jobs);
+        let nearest = nearest::latest(failing, origin.event)
+            .or_else(|| nearest::last_way_out(failing, &curve, jobs))
+            .or_else(|| nearest::without_a_fault(failing, &faults));
+        let difference = nearest.as_ref().and_then(|it| compare(failing, it));
         Self {
+            origin,
             faults,
             curve,
-            nearest: near,
+            nearest,
             difference,
         }
     }
 
-    /// The event at which a run went wrong. Most properties are judged after every event, and broken where that shows. What
-    /// is on a disk shows only when it is read: then it is where the nearest run that passes parts from this one.
-    pub fn went_wrong(&self, failing: &Failing) -> u64 {
-        let is_late = failing.failure.checker.starts_with("durable.");
-        let difference = self.difference.as_ref().filter(|_| is_late);
-        difference.map_or(failing.events, |it| it.event.min(failing.events))
+    /// The kinds of faults that the failure needs, in the order in which they come.
+    pub fn needed(&self) -> Vec<&'static str> {
+        let needed = self.faults.iter().filter(|it| it.need != Need::NotNeeded);
+        needed.map(|it| it.kind).collect()
     }
 
     /// The moment that decided: from there on the failure is most of all more likely than before.

@@ -47,8 +47,8 @@ pub struct Nearest {
     pub after: Option<u64>,
 }
 
-/// The run with the latest decision without which it passes.
-pub(super) fn latest(failing: &Failing) -> Option<Nearest> {
+/// The run with the latest decision without which it passes. One after the event at which it went wrong could only hide that.
+pub(super) fn latest(failing: &Failing, went_wrong: u64) -> Option<Nearest> {
     let mut case = failing.case.clone();
     // Any message may be lost then, and none is.
     let loss_ppm = &mut case.options.network.loss_ppm;
@@ -65,7 +65,13 @@ pub(super) fn latest(failing: &Failing) -> Option<Nearest> {
         looks.iter().any(|look| *look as u64 == purpose)
     };
     let draws = record.draws.iter().rev();
-    let draws = draws.filter(|draw| !is_look(draw.purpose));
+    let is_late = |after: usize| {
+        record
+            .events
+            .get(after)
+            .is_some_and(|it| it.number > went_wrong)
+    };
+    let draws = draws.filter(|draw| !is_look(draw.purpose) && !is_late(draw.after));
     let others = draws.flat_map(|draw| {
         let values = [0, u64::MAX].into_iter();
         values.map(move |value| (draw, value))
@@ -87,23 +93,25 @@ pub(super) fn latest(failing: &Failing) -> Option<Nearest> {
     })
 }
 
-/// The curve of a run, and the nearest one that passes, if chance alone can bring one about.
-pub fn nearest(failing: &Failing, jobs: usize) -> (Vec<Likelihood>, Option<Nearest>) {
+/// Lets chance decide anew after an event. Its decisions, if the run passes then.
+fn passing(failing: &Failing, event: u64, salt: u64) -> Option<Edits> {
+    let fresh = Fresh {
+        events: event..u64::MAX,
+        salt: salt + 1,
+    };
+    let (trial, log) = branch(&failing.case, &Edits::new(), Some(fresh), patience(failing));
+    (!fails_like(&trial, &failing.failure)).then_some(log.edits)
+}
+
+/// The curve of a run.
+pub(super) fn curve(failing: &Failing, jobs: usize) -> Vec<Likelihood> {
     let runs = EVENTS_MAX / patience(failing);
     let moments = MOMENTS.min(failing.events).min((runs / BRANCHES).max(4));
-    let continues = |event: u64, salt: u64| {
-        let fresh = Fresh {
-            events: event..u64::MAX,
-            salt: salt + 1,
-        };
-        let (trial, log) = branch(&failing.case, &Edits::new(), Some(fresh), patience(failing));
-        (!fails_like(&trial, &failing.failure)).then_some(log.edits)
-    };
     let event_of = |moment: u64| failing.events * moment / moments;
     let passed = map(jobs, moments * BRANCHES, |number| {
-        continues(event_of(number / BRANCHES), number % BRANCHES).is_some()
+        passing(failing, event_of(number / BRANCHES), number % BRANCHES).is_some()
     });
-    let curve: Vec<_> = passed
+    passed
         .chunks(BRANCHES as usize)
         .zip(0..)
         .map(|(passed, moment)| Likelihood {
@@ -113,13 +121,23 @@ pub fn nearest(failing: &Failing, jobs: usize) -> (Vec<Likelihood>, Option<Neare
                 of: BRANCHES,
             },
         })
-        .collect();
+        .collect()
+}
+
+/// The run that parts from this one as late as chance alone lets one pass.
+pub(super) fn last_way_out(
+    failing: &Failing,
+    curve: &[Likelihood],
+    jobs: usize,
+) -> Option<Nearest> {
+    let continues = |event, salt| passing(failing, event, salt);
     let can_pass = |it: &Likelihood| it.share.failed < it.share.of;
-    let Some(last) = curve.iter().rposition(can_pass) else {
-        return (curve, None);
-    };
+    let last = curve.iter().rposition(can_pass)?;
     // Between the last moment that leaves a way out and the next one that does not.
-    let (mut open, mut closed) = (curve[last].event, event_of(last as u64 + 1));
+    let (mut open, mut closed) = (
+        curve[last].event,
+        curve.get(last + 1).map_or(failing.events, |it| it.event),
+    );
     while open + 1 < closed {
         let middle = open + (closed - open) / 2;
         let passed = map(jobs, BRANCHES, |salt| continues(middle, salt).is_some());
@@ -129,7 +147,7 @@ pub fn nearest(failing: &Failing, jobs: usize) -> (Vec<Likelihood>, Option<Neare
         }
     }
     let edits = (0..BRANCHES).find_map(|salt| continues(open, salt));
-    let nearest = edits.map(|edits| {
+    edits.map(|edits| {
         let edits = fewest(failing, edits);
         Nearest {
             case: failing.case.clone(),
@@ -137,8 +155,7 @@ pub fn nearest(failing: &Failing, jobs: usize) -> (Vec<Likelihood>, Option<Neare
             edits,
             after: None,
         }
-    });
-    (curve, nearest)
+    })
 }
 
 /// The fewest of these decisions with which the run still passes.

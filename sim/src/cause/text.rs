@@ -2,13 +2,13 @@
 
 use std::fmt::Write as _;
 
-use super::difference::{line, short};
+use super::difference::line;
 use super::{Cause, Need, seconds};
 use crate::check::PROPERTIES;
 use crate::check::places::decided_in;
-use crate::record::{Record, What};
+use crate::record::{Record, What, record};
 use crate::run::Failure;
-use crate::shrink::Failing;
+use crate::shrink::{Failing, run_case};
 
 /// Events before the failure that are shown.
 const EVENTS: u64 = 25;
@@ -76,6 +76,11 @@ pub fn first_look(failure: &Failure, record: &Record) -> String {
 pub fn explain(cause: &Cause, small: &Failing, faults_before: usize) -> String {
     let failure = &small.failure;
     let mut text = format!("{} broke: {}.\n", failure.checker, rule(failure));
+    let (_, record) = record(|| run_case(&small.case, u64::MAX));
+    add(
+        &mut text,
+        format_args!("{}.", cause.origin.sentence(&record)),
+    );
     add(&mut text, needed(cause, faults_before));
     let decided = match cause.deciding() {
         Some((before, after)) => format!(
@@ -94,14 +99,6 @@ pub fn explain(cause: &Cause, small: &Failing, faults_before: usize) -> String {
         },
     };
     add(&mut text, decided);
-    let wrong = cause.went_wrong(small);
-    let record = cause.difference.as_ref().map(|it| &it.fails);
-    let what = record.and_then(|record| Some(format!(": {}", short(record.line(wrong)?))));
-    let what = what.unwrap_or_default();
-    add(
-        &mut text,
-        format_args!("It went wrong at event {wrong}{what}."),
-    );
     if let (Some(nearest), Some(difference)) = (&cause.nearest, &cause.difference) {
         add(
             &mut text,

@@ -6,7 +6,7 @@
 //! its heartbeats that were sent after the request came. Whichever member was asked, a quorum that had elected a newer
 //! leader before would have told the old one so, instead of confirming it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_core::types::MemberId;
 use quorate_proto::raftpb::{Message, MessageType};
@@ -19,9 +19,18 @@ use super::{Facts, Violation};
 pub struct Confirmations {
     /// By leader and follower: the term, and when the newest answer that has arrived was sent.
     answered: BTreeMap<(MemberId, MemberId), (u64, u64)>,
+    /// Members that have sent a heartbeat for a read.
+    asked: BTreeSet<MemberId>,
 }
 
 impl Confirmations {
+    /// A message leaves.
+    pub(crate) fn on_send(&mut self, message: &Message) {
+        if message.kind() == Ok(MessageType::MsgHeartbeat) && !message.context.is_empty() {
+            self.asked.insert(MemberId(message.from));
+        }
+    }
+
     /// A message arrives that was sent at this time.
     pub fn on_delivery(&mut self, message: &Message, sent_ns: u64) {
         if message.kind() == Ok(MessageType::MsgHeartbeatResp) {
@@ -49,7 +58,13 @@ impl Confirmations {
             .since(0)
             .any(|members| members.have_quorum(confirms));
         facts.expect("raft.confirmed", is_confirmed, || {
-            format!("{leader:?} leads in term {term} and answers without a quorum that says so since it was asked")
+            let how = match self.asked.contains(&leader) {
+                true => "on confirmations that are older than the request, or too few",
+                false => "without ever asking the others",
+            };
+            format!(
+                "{leader:?} answers {how}: no quorum has said since that it leads in term {term}"
+            )
         })
     }
 }

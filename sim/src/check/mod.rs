@@ -321,6 +321,11 @@ impl Violation {
             detail: detail.into(),
         }
     }
+
+    /// Says first what it comes to. Failures are told apart by their first words.
+    pub(crate) fn means(self, meaning: &str) -> Self {
+        Self::new(self.property, format!("{meaning}: {}", self.detail))
+    }
 }
 
 impl fmt::Display for Violation {

@@ -12,7 +12,8 @@ use crate::by_member::ByMember;
 pub struct Images(ByMember<u64>);
 
 impl Images {
-    fn of(&self, member: MemberId) -> u64 {
+    /// The index of the image that a member relies on.
+    pub(crate) fn of(&self, member: MemberId) -> u64 {
         self.0.get(&member).copied().unwrap_or(0)
     }
 

@@ -104,12 +104,40 @@ impl Raft {
     }
 
     fn on_quorum_since(&self, entry: &Entry, index: u64) -> bool {
-        let holds = |member| {
-            let followed: Option<&Followed> = self.members.get(&member);
-            followed.is_some_and(|it| it.shadow.durable.entry(entry.index) == Some(entry))
-        };
+        let holds = |member| self.holds(member, entry);
         let mut since = self.history.since(index);
         since.any(|members| members.have_quorum(holds))
+    }
+
+    fn holds(&self, member: MemberId, entry: &Entry) -> bool {
+        let followed = self.members.get(&member);
+        followed.is_some_and(|it| it.shadow.durable.entry(entry.index) == Some(entry))
+    }
+
+    /// How far an entry is from a quorum of the voters at an index.
+    fn holders(&self, entry: &Entry, index: u64) -> &'static str {
+        let voters = &self.history.at(index).voters;
+        match voters.iter().filter(|it| self.holds(**it, entry)).count() {
+            0 => "no voter",
+            holders if 2 * holders == voters.len() => "just one half of the voters",
+            _ => "a minority",
+        }
+    }
+
+    /// Each entry in a member's log is as it was first written, by whichever member.
+    pub(crate) fn check_written(
+        &self,
+        facts: &mut Facts,
+        member: MemberId,
+    ) -> Result<(), Violation> {
+        let log = &self.members[&member].shadow.memory;
+        let changed = (1..).map_while(|index| log.entry(index)).find(|entry| {
+            let written = self.entries.get(&(entry.index, entry.term));
+            written.is_some_and(|(written, _)| written != *entry)
+        });
+        facts.expect("durable.recovered", changed.is_none(), || {
+            format!("{member:?} has read an entry that nobody wrote: {changed:?}")
+        })
     }
 
     /// A member wants something written.
@@ -220,26 +248,34 @@ impl Raft {
         from: MemberId,
         message: &Message,
     ) -> Result<(), Violation> {
+        self.confirmations.on_send(message);
         let shadow = &self.members[&from].shadow;
         let HardState { term, vote, .. } = shadow.hard_state;
         let said =
             || format!("{from:?} says {message:?}, its disk holds term {term}, vote {vote:x}");
+        let voted = || match shadow.awaits_hard_state() {
+            true => format!("a vote leaves before its sync: {}", said()),
+            false => format!("a vote is not written at all: {}", said()),
+        };
         match message.kind() {
             Ok(MessageType::MsgAppResp) if !message.reject => {
                 let last = shadow.durable.last();
                 let kept = shadow.has_reached(message.term, message.index);
                 facts.expect("raft.promise", kept, || {
-                    format!("{}, log to {last}", said())
+                    format!(
+                        "entries are acknowledged before they are synced: {}, log to {last}",
+                        said()
+                    )
                 })
             }
             Ok(MessageType::MsgVoteResp) if !message.reject => {
                 let kept = term > message.term || (term == message.term && vote == message.to);
-                facts.expect("raft.promise", kept, said)?;
+                facts.expect("raft.promise", kept, voted)?;
                 self.on_vote(facts, from, message.term, MemberId(message.to))
             }
             Ok(MessageType::MsgVote) => {
                 let kept = term > message.term || (term == message.term && vote == from.0);
-                facts.expect("raft.promise", kept, said)?;
+                facts.expect("raft.promise", kept, voted)?;
                 self.on_vote(facts, from, message.term, from)
             }
             Ok(MessageType::MsgApp | MessageType::MsgHeartbeat) => {
@@ -359,7 +395,11 @@ impl Raft {
                 let is_agreed =
                     index <= self.founding || self.on_quorum_since(entry, before.applied);
                 facts.expect("raft.committed-on-quorum", is_agreed, || {
-                    format!("{member:?} commits entry {index} of term {}", entry.term)
+                    let holders = self.holders(entry, before.applied);
+                    format!(
+                        "{member:?} commits what {holders} has synced: entry {index} of term {}",
+                        entry.term
+                    )
                 })?;
                 let entry = entry.clone();
                 self.addresses.push(&entry);

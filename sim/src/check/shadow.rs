@@ -106,6 +106,13 @@ impl Shadow {
         self.memory.append(&write.entries)
     }
 
+    /// Whether a term or a vote is on its way to the disk.
+    pub(crate) fn awaits_hard_state(&self) -> bool {
+        self.waiting
+            .iter()
+            .any(|(write, _)| write.hard_state.is_some())
+    }
+
     /// Everything up to this write is on the disk.
     pub fn written(&mut self, number: WriteNumber) {
         while let Some((write, restored)) = self

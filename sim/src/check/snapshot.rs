@@ -1,21 +1,20 @@
 //! Snapshots: an image holds what the log up to its index makes, everything of it and nothing else, whichever member
 //! has written it.
 
+use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 
 use bytes::Bytes;
-use prost::Message as _;
 use quorate_core::boundary::Response;
-use quorate_core::checkpoint::{self, Contents, Loaded};
+use quorate_core::checkpoint::{self, Contents, ImageError, Loaded};
 use quorate_core::mvcc::{Row, Store};
 use quorate_core::types::{Index, MemberId, Term};
-use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::{decode, etcdserverpb as pb};
 
 use super::ledger::Ledger;
 use super::members::{History, Members};
-use super::state::{check_content, check_revisions};
+use super::state::{check_content, check_revisions, is_row_of};
 use super::{Facts, Violation, auth, configuration};
 use crate::model::Change;
 
@@ -52,17 +51,27 @@ impl Images {
             let detail = format!("the image of {member:?} at {index}: {what}");
             Violation::new("snapshot.content", detail)
         };
-        let Loaded { contents, rows } =
-            checkpoint::load(image).map_err(|error| wrong(error.to_string()))?;
-        let rows = rows.collect::<Result<Vec<_>, _>>();
-        let rows = rows.map_err(|error| wrong(error.to_string()))?;
+        let (contents, rows) = load(image).map_err(|error| wrong(error.to_string()))?;
         let (scheduled, finished) = (contents.scheduled_compact, contents.finished_compact);
         let read = rows.iter().cloned().map(Ok::<_, Infallible>);
         let restored = Store::restore(read, scheduled, finished);
         let (store, _) = restored.map_err(|error| wrong(error.to_string()))?;
         let view = store.view();
-        check_revisions(facts, ledger, member, index, &view)?;
-        check_content(facts, ledger, member, &view)?;
+        check_revisions(facts, ledger, member, index, &view)
+            .and_then(|()| check_content(facts, ledger, member, &view))
+            .map_err(|it| it.means("an image is restored to a wrong store"))?;
+        self.check_written(facts, (ledger, history), member, index, (contents, rows))
+    }
+
+    /// What the image holds, whatever a start would make of it.
+    pub(crate) fn check_written(
+        &mut self,
+        facts: &mut Facts,
+        (ledger, history): (&Ledger, &History),
+        member: MemberId,
+        index: u64,
+        (contents, rows): (Contents, Vec<Row>),
+    ) -> Result<(), Violation> {
         check_rows(facts, ledger, member, index, &rows)?;
         check_members(facts, history, member, index, &contents)?;
         let term = ledger
@@ -72,7 +81,14 @@ impl Images {
         facts.expect(
             "snapshot.content",
             place == (Index(index), Term(term)),
-            || format!("the image of {member:?} at {index} of term {term} is at {place:?}"),
+            || {
+                let how = match place.0.0.cmp(&index) {
+                    Ordering::Less => "an earlier index",
+                    Ordering::Equal => "another term",
+                    Ordering::Greater => "a later index",
+                };
+                format!("{member:?} gives {how} to its image at {index} of term {term}: {place:?}")
+            },
         )?;
         let rules = ledger.model().auth_at(index);
         auth::check_stored(facts, member, index, &contents.auth, rules)?;
@@ -158,6 +174,12 @@ impl Images {
     }
 }
 
+/// All of an image.
+pub(crate) fn load(image: Bytes) -> Result<(Contents, Vec<Row>), ImageError> {
+    let Loaded { contents, rows } = checkpoint::load(image)?;
+    Ok((contents, rows.collect::<Result<_, _>>()?))
+}
+
 /// Each row that compactions leave is there as the log wrote it, and no other: also those that no read shows any more.
 fn check_rows(
     facts: &mut Facts,
@@ -169,11 +191,7 @@ fn check_rows(
     let (revision, compacted) = ledger.revisions_at(index).unwrap_or((0, -1));
     let mut kept = ledger.model().kept(revision, compacted);
     let is_as_written = |row: &Row, (main, sub, change): (i64, i64, &Change)| {
-        let is_gone = change.deleted;
-        let kv = KeyValue::decode(row.key_value.clone()).unwrap_or_default();
-        (row.main, row.sub, row.tombstone) == (main, sub, is_gone)
-            && kv.key == change.kv.key
-            && (is_gone || kv == change.kv)
+        (row.main, row.sub) == (main, sub) && is_row_of(row, change)
     };
     let is_wrong = |row: &&Row| kept.next().is_none_or(|change| !is_as_written(row, change));
     let wrong = rows.iter().find(is_wrong);

@@ -3,13 +3,16 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use prost::Message as _;
 use quorate_core::error::RequestError;
-use quorate_core::mvcc::{HashKv, View};
+use quorate_core::mvcc::{HashKv, Row, View};
 use quorate_core::types::{MemberId, Revision};
 use quorate_proto::etcdserverpb as pb;
+use quorate_proto::mvccpb::KeyValue;
 
 use super::ledger::Ledger;
 use super::{Facts, Violation};
+use crate::model::Change;
 
 /// The `HashKV` that was first seen at each (revision, compact revision).
 #[derive(Debug, Default)]
@@ -52,6 +55,39 @@ pub fn check_content(
     facts.expect("state.content", found == expected, || {
         format!("{member:?} holds {found:?} at revision {revision}, expected {expected:?}")
     })
+}
+
+/// Each change that compactions leave is in the store's history, at its place. While one is under way there are more.
+pub fn check_history(
+    facts: &mut Facts,
+    ledger: &Ledger,
+    member: MemberId,
+    applied: u64,
+    view: &View,
+) -> Result<(), Violation> {
+    let rows = view.history((0, 0), usize::MAX);
+    let (revision, compacted) = ledger.revisions_at(applied).unwrap_or((0, -1));
+    for (main, sub, change) in ledger.model().kept(revision, compacted) {
+        let place = rows.binary_search_by_key(&(main, sub), |row| (row.main, row.sub));
+        let found = place.ok().map(|place| &rows[place]);
+        let holds = found.is_some_and(|row| is_row_of(row, change));
+        facts.expect("state.content", holds, || match found {
+            None => format!("{member:?} has lost a row that no compaction may take: {change:?}, compacted to {compacted}"),
+            Some(row) => format!("{member:?} has another row than the log makes: {row:?}, expected {change:?}"),
+        })?;
+    }
+    let unindexed = view.first_unindexed();
+    facts.expect("state.content", unindexed.is_none(), || {
+        format!("{member:?} has a row that its index does not know, at {unindexed:?}")
+    })
+}
+
+/// Whether a row says what a change has done.
+pub(super) fn is_row_of(row: &Row, change: &Change) -> bool {
+    let kv = KeyValue::decode(row.key_value.clone()).unwrap_or_default();
+    row.tombstone == change.deleted
+        && kv.key == change.kv.key
+        && (change.deleted || kv == change.kv)
 }
 
 impl Hashes {

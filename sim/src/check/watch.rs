@@ -1,5 +1,7 @@
 //! Watch: filtered, ordered, unique, atomic and complete, judged against the history of the model.
 
+use std::cmp::Ordering;
+
 use bytes::Bytes;
 use prost::Message as _;
 use quorate_proto::etcdserverpb as pb;
@@ -9,6 +11,10 @@ use quorate_proto::mvccpb::{Event, KeyValue};
 use super::ledger::Ledger;
 use super::{Facts, Violation};
 use crate::model::{Change, in_range};
+
+/// Two ways to lose one's place, whether a response shows it or the member's cursor.
+const GOES_BACK: &str = "a watch goes back to what its client has had";
+const SKIPS: &str = "a watch skips a change";
 
 /// One watch as its client follows it, over all connections.
 #[derive(Clone, Debug)]
@@ -72,6 +78,27 @@ impl Follow {
         Ok(Heard::Going)
     }
 
+    /// Its member would go on at this revision; it was asked to begin at `asked`.
+    pub fn check_cursor(
+        &self,
+        facts: &mut Facts,
+        ledger: &Ledger,
+        asked: i64,
+        cursor: i64,
+    ) -> Result<(), Violation> {
+        facts.expect("watch.delivery", cursor >= asked, || {
+            format!("a watch begins too early: at revision {cursor}, {self:?} asked for {asked}")
+        })?;
+        let (first, end) = (cursor.min(self.next), cursor.max(self.next));
+        let changes = ledger.model().changes_from(first.max(1)).iter();
+        let mut between = changes.take_while(|change| change.kv.mod_revision < end);
+        let wrong = between.find(|change| self.wants(change) && !is_gone(ledger, change));
+        facts.expect("watch.delivery", self.next == 0 || wrong.is_none(), || {
+            let how = if cursor < self.next { GOES_BACK } else { SKIPS };
+            format!("{how}: {self:?} goes on at revision {cursor}, between them is {wrong:?}")
+        })
+    }
+
     fn on_cancel(
         &self,
         facts: &mut Facts,
@@ -108,7 +135,13 @@ impl Follow {
             }
             let change = expected.next();
             facts.expect("watch.delivery", change.as_ref().is_some_and(fits), || {
-                format!("{self:?} gets {event:?}, expected {change:?}")
+                let revision = event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
+                let how = match change.map(|change| revision.cmp(&change.kv.mod_revision)) {
+                    _ if revision < self.next => GOES_BACK,
+                    Some(Ordering::Greater) => SKIPS,
+                    _ => "a watch tells what the log does not make",
+                };
+                format!("{how}: {self:?} gets {event:?}, expected {change:?}")
             })?;
             last = change.map_or(0, |change| change.kv.mod_revision);
         }
@@ -178,7 +211,10 @@ impl Follow {
         let missed = missed.filter(|change| change.kv.mod_revision <= revision);
         let fits = missed.is_none() && revision + 1 >= self.next;
         facts.expect("watch.progress", fits, || {
-            format!("{self:?} is told of progress to {revision}, missed is {missed:?}")
+            match missed {
+                Some(missed) => format!("progress runs ahead of events: {self:?} is told of {revision}, missed is {missed:?}"),
+                None => format!("progress lies before what is wanted: {self:?} is told of {revision}"),
+            }
         })?;
         self.next = self.next.max(revision + 1);
         Ok(())

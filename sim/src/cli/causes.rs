@@ -3,8 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quorate_sim::cause::{Cause, Group, Groups};
+use quorate_sim::cause::{Cause, Group, Origin, group};
 use quorate_sim::effort;
+use quorate_sim::shrink::{Failing, map};
 use serde_json::json;
 
 use super::arguments::cores;
@@ -13,109 +14,165 @@ use crate::subject::Subject;
 
 /// Making one run small takes no more events than one core simulates in this time, if there are others.
 const ONE_MAX: Duration = Duration::from_secs(60);
+/// Failures whose origins are looked for between two lines of progress.
+const BATCH: usize = 50;
+
+/// What was found out about a group, from its first failure.
+struct Explained {
+    smallest: Failing,
+    cause: Cause,
+    /// The smallest run as a scenario.
+    file: PathBuf,
+}
 
 /// Groups the failures of these seeds, leaves the cause of each group in the folder of its first seed, and tells of them. No
-/// further one is looked into after so many events.
+/// further group is looked into after so many events.
 pub(super) fn find(failures: &[(&Subject, u64)], out: &Path, events_max: u64, is_json: bool) {
+    let groups = group(origins(failures));
     let end = effort::spent().saturating_add(events_max);
-    let mut groups = Groups::default();
-    let mut unexplained = Vec::new();
-    for (number, (subject, seed)) in failures.iter().enumerate() {
+    let explained = groups.iter().map(|group| {
         let left = end.saturating_sub(effort::spent());
-        let failing = match left == 0 || stop::is_wanted() {
-            true => None,
-            false => findings::failing(subject, *seed),
-        };
-        let Some(failing) = failing else {
-            unexplained.push(number);
-            continue;
-        };
-        if groups.place(number, &failing, cores()) {
-            continue;
-        }
-        eprintln!("looking into {} seed {seed}", subject.name());
-        let small = findings::shrink(failing, cores(), left.min(effort::worth(ONE_MAX)));
-        if stop::is_wanted() {
-            let folder = findings::folder(out, subject, *seed);
-            match findings::leave_smallest(&folder, &small) {
-                Ok(file) => eprintln!("the smallest run so far: {}", file.display()),
-                Err(error) => eprintln!("cannot write into {}: {error}", folder.display()),
-            }
-            unexplained.push(number);
-            continue;
-        }
-        let cause = Cause::find(&small, cores());
-        groups.add(number, small, cause);
+        explain(
+            failures[group.failures[0]],
+            out,
+            left.min(effort::worth(ONE_MAX)),
+        )
+    });
+    let groups: Vec<_> = groups.iter().zip(explained).collect();
+    if !is_json {
+        return print(&groups, failures);
     }
-    let mut last = None;
-    let mut pages = Vec::new();
-    if !is_json && !groups.0.is_empty() {
+    for (group, explained) in &groups {
+        if let Some(explained) = explained {
+            say(to_json(group, explained, failures));
+        }
+    }
+}
+
+/// Where each run went wrong, until the user wants what is known.
+fn origins(failures: &[(&Subject, u64)]) -> Vec<(usize, Origin)> {
+    let mut origins = Vec::new();
+    for batch in failures.chunks(BATCH).take_while(|_| !stop::is_wanted()) {
+        if failures.len() > BATCH {
+            eprintln!("grouping: {} of {} failures", origins.len(), failures.len());
+        }
+        origins.extend(map(cores(), batch.len() as u64, |number| {
+            let (subject, seed) = batch[number as usize];
+            Origin::find(&subject.case(seed))
+        }));
+    }
+    let numbered = origins.into_iter().enumerate();
+    numbered
+        .filter_map(|(number, it)| Some((number, it?)))
+        .collect()
+}
+
+/// Makes a run small, and writes its scenario, test, report and page.
+fn explain((subject, seed): (&Subject, u64), out: &Path, events_max: u64) -> Option<Explained> {
+    if events_max == 0 || stop::is_wanted() {
+        return None;
+    }
+    eprintln!("looking into {} seed {seed}", subject.name());
+    let smallest = findings::shrink(findings::failing(subject, seed)?, cores(), events_max);
+    let folder = findings::folder(out, subject, seed);
+    let complain = |error| eprintln!("cannot write into {}: {error}", folder.display());
+    if stop::is_wanted() {
+        let file = findings::leave_smallest(&folder, &smallest)
+            .map_err(complain)
+            .ok()?;
+        eprintln!("the smallest run so far: {}", file.display());
+        return None;
+    }
+    let cause = Cause::find(&smallest, cores());
+    let faults = subject.concrete(seed).options.plan.len();
+    let file = findings::leave_cause(&folder, &smallest, &cause, faults, &subject.repro(seed));
+    Some(Explained {
+        file: file.map_err(complain).ok()?,
+        smallest,
+        cause,
+    })
+}
+
+fn print(groups: &[(&Group, Option<Explained>)], failures: &[(&Subject, u64)]) {
+    let Some((largest, _)) = groups.first() else {
+        return;
+    };
+    say(format_args!(
+        "\n{:<28} {:>6} {:>8}  needs",
+        "cause", "seeds", "events"
+    ));
+    for (group, explained) in groups {
+        let (subject, seed) = failures[group.failures[0]];
+        let (events, more) = match explained {
+            Some(it) => (
+                it.smallest.events,
+                format!(
+                    "{}; see {}",
+                    in_words(&it.cause.needed()),
+                    it.file.display()
+                ),
+            ),
+            None => (
+                group.origin.event,
+                format!(
+                    "not looked into ({} seed {seed}): --shrink-limit gives more time",
+                    subject.name()
+                ),
+            ),
+        };
+        let (property, seeds) = (&group.origin.damage.checker, group.failures.len());
         say(format_args!(
-            "\n{:<28} {:>6} {:>8}  needs",
-            "cause", "seeds", "events"
+            "{property:<28} {seeds:>6} {events:>8}  {more}"
         ));
     }
-    for group in &groups.0 {
-        let written = leave(group, failures, out);
-        let file = written.as_ref().map(|file| file.display().to_string());
-        let file = file.unwrap_or_default();
-        if is_json {
-            say(to_json(group, failures, &file));
-            continue;
-        }
-        let needed = match group.needed()[..] {
-            [] => "no fault".to_owned(),
-            ref kinds => kinds.join(", "),
-        };
-        say(format_args!(
-            "{:<28} {:>6} {:>8}  {needed}; see {file}",
-            group.smallest.failure.checker,
-            group.failures.len(),
-            group.smallest.events,
-        ));
-        last.get_or_insert_with(|| Subject::repro_file(group.smallest.case.seed, &file));
-        pages.extend(written.map(|file| file.with_file_name(findings::PAGE)));
-    }
-    if !unexplained.is_empty() && !is_json {
-        let count = unexplained.len();
-        say(format_args!(
-            "{count} failures were not looked into: --shrink-limit gives more time"
-        ));
-    }
-    for page in pages {
+    let mut explained = groups.iter().filter_map(|(_, it)| it.as_ref());
+    for it in explained.clone() {
+        let page = it.file.with_file_name(findings::PAGE);
         say(format_args!("what happened, as a page: {}", page.display()));
     }
-    if let Some(command) = last {
-        say(command);
+    let (subject, seed) = failures[largest.failures[0]];
+    say(explained
+        .next()
+        .map_or_else(|| subject.repro(seed), Explained::repro));
+}
+
+impl Explained {
+    fn repro(&self) -> String {
+        Subject::repro_file(self.smallest.case.seed, &self.file.display().to_string())
     }
 }
 
-/// Writes scenario, test, report and page of a group. Its scenario.
-fn leave(group: &Group, failures: &[(&Subject, u64)], out: &Path) -> Option<PathBuf> {
-    let (subject, seed) = failures[group.failures[0]];
-    let folder = findings::folder(out, subject, seed);
-    let faults = subject.concrete(seed).options.plan.len();
-    let original = subject.repro(seed);
-    let left = findings::leave_cause(&folder, &group.smallest, &group.cause, faults, &original);
-    left.inspect_err(|error| eprintln!("cannot write into {}: {error}", folder.display()))
-        .ok()
+pub(super) fn in_words(kinds: &[&str]) -> String {
+    match kinds {
+        [] => "no fault".to_owned(),
+        kinds => kinds.join(", "),
+    }
 }
 
-fn to_json(group: &Group, failures: &[(&Subject, u64)], file: &str) -> String {
+fn to_json(group: &Group, explained: &Explained, failures: &[(&Subject, u64)]) -> String {
+    let Explained {
+        smallest,
+        cause,
+        file,
+    } = explained;
     let seeds = group.failures.iter().map(|number| {
         let (subject, seed) = failures[*number];
         json!({"scenario": subject.scenario().map(|it| &it.name), "seed": seed})
     });
-    let difference = group.cause.difference.as_ref();
     json!({
-        "cause": group.smallest.failure.checker,
-        "way": group.smallest.failure.way(),
-        "needs": group.needed(),
-        "first_difference": difference.map(|it| it.sentence()),
+        "cause": smallest.failure.checker,
+        "way": smallest.failure.way(),
+        "origin": {
+            "event": cause.origin.event,
+            "property": cause.origin.damage.checker,
+            "message": cause.origin.damage.message,
+        },
+        "needs": cause.needed(),
+        "first_difference": cause.difference.as_ref().map(|it| it.sentence()),
         "failures": seeds.collect::<Vec<_>>(),
-        "events": group.smallest.events,
-        "smallest": file,
-        "repro": Subject::repro_file(group.smallest.case.seed, file),
+        "events": smallest.events,
+        "smallest": file.display().to_string(),
+        "repro": explained.repro(),
     })
     .to_string()
 }

@@ -210,6 +210,7 @@ fn findings(cause: &Cause, scenario: String) -> Findings<'_> {
     });
     let other = cause.nearest.as_ref().zip(cause.difference.as_ref());
     Findings {
+        origin: Some(&cause.origin).filter(|it| it.is_latent),
         faults: faults.collect(),
         shrunk: Some(scenario),
         other: other.map(|(nearest, difference)| page::Other {

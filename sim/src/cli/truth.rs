@@ -4,9 +4,11 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
+use quorate_sim::cause::Origin;
 use quorate_sim::effort;
 use quorate_sim::museum::{Catch, Explained, Hunt, Sorted, TRAIL_SEEDS, each};
 
+use super::causes::in_words;
 use super::{findings, say};
 use crate::subject::Subject;
 
@@ -86,7 +88,7 @@ impl Row<'_> {
             return format!("{}   no run fails, or not again", exhibit.id);
         };
         let [shrinking, needs, all] = it.took.map(|took| took.as_secs_f64());
-        let needed = in_words(&it.needed());
+        let needed = in_words(&it.cause.needed());
         let note = if it.is_right(exhibit) { "" } else { " (wrong)" };
         let number = |event: Option<u64>| event.map_or("-".to_owned(), |it| it.to_string());
         format!(
@@ -158,27 +160,24 @@ pub(super) fn sort(hunts: &[Hunt], failures: u64, seeds_max: u64, jobs: usize) -
     let each = failures.div_ceil(hunts.len() as u64);
     let begun = Instant::now();
     let mut shown = begun;
-    let sorted = Sorted::find(hunts, each, TRAIL_SEEDS, seeds_max, jobs, |sorted| {
+    let sorted = Sorted::find(hunts, each, TRAIL_SEEDS, seeds_max, jobs, |found| {
         if shown.elapsed() >= PROGRESS_EVERY {
             shown = Instant::now();
-            let (failures, groups) = (sorted.bugs.len(), sorted.groups.0.len());
-            eprintln!(
-                "{failures} of {} failures in {groups} groups",
-                each * hunts.len() as u64
-            );
+            eprintln!("{found} of {} failures", each * hunts.len() as u64);
         }
     });
-    say("failures  events  cause                         needs                    bugs");
-    for (place, group) in sorted.groups.0.iter().enumerate() {
+    say("bugs            what went wrong");
+    for (place, group) in sorted.groups.iter().enumerate() {
         let bugs = sorted.bugs_of(place).into_iter();
         let bugs: Vec<_> = bugs.map(|(id, count)| format!("{id} {count}")).collect();
+        let Origin {
+            damage, occasion, ..
+        } = &group.origin;
         say(format_args!(
-            "{:>8}  {:>6}  {:<28}  {:<23}  {}",
-            group.failures.len(),
-            group.smallest.events,
-            group.smallest.failure.checker,
-            in_words(&group.needed()),
-            bugs.join(", ")
+            "{:<14}  {} ({} ...) {occasion}",
+            bugs.join(", "),
+            damage.checker,
+            damage.way()
         ));
     }
     let (right, all) = (sorted.right(), sorted.bugs.len());
@@ -187,11 +186,4 @@ pub(super) fn sort(hunts: &[Hunt], failures: u64, seeds_max: u64, jobs: usize) -
         begun.elapsed().as_secs_f64()
     ));
     ExitCode::from(u8::from(right * 100 < all * RIGHT_MIN))
-}
-
-fn in_words(kinds: &[&str]) -> String {
-    match kinds {
-        [] => "no fault".to_owned(),
-        kinds => kinds.join(", "),
-    }
 }

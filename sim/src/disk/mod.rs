@@ -198,6 +198,11 @@ impl SimDisk {
         self.platter.borrow_mut().fail_sync = true;
     }
 
+    /// Whether it has been told so, and has not done it yet.
+    pub(crate) fn fails_next_sync(&self) -> bool {
+        self.platter.borrow().fail_sync
+    }
+
     /// Lets a sector of the next sync get lost, although the sync succeeds.
     pub fn lose_next_write(&self) {
         self.platter.borrow_mut().astray = Some(Astray::Lost);

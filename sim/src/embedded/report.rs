@@ -46,6 +46,7 @@ impl Report<'_> {
             need: Need::Needed,
         });
         let findings = Findings {
+            origin: None,
             // Before anything was left out, nothing is known about them.
             faults: match self.small.case.faults {
                 Some(_) => faults.collect(),

@@ -2,7 +2,35 @@
 
 use quorate_core::museum::Bug;
 
-use crate::cause::alike::{CHANGE, Kinds, LAG, RESTART};
+use crate::world::Occasion;
+
+/// Kinds of faults that mostly do the same to a cluster, by their names in scenarios.
+type Kinds = &'static [&'static str];
+
+/// A process ends and another one begins.
+const RESTART: Kinds = &[
+    "crash",
+    "power-loss",
+    "power-loss-all",
+    "rolling-restart",
+    "fuse",
+    "failed-sync",
+    "full-disk",
+];
+/// A member that goes on misses what the others do.
+const LAG: Kinds = &[
+    "partition",
+    "flap",
+    "pause",
+    "suspend",
+    "slow-links",
+    "lossy-links",
+    "narrow-links",
+    "slow-disk",
+    "stalled-disk",
+];
+/// The members change.
+const CHANGE: Kinds = &["lost-disk", "replace-member"];
 
 /// The kinds that serve one need: those of all these lists.
 type Need = &'static [Kinds];
@@ -14,9 +42,13 @@ const STANDSTILL: Need = &[&["pause", "suspend"]];
 /// A member misses what the others do, or they elect another leader.
 const ABSENCE: Need = &[LAG, RESTART, CHANGE];
 
-/// What a bug needs; nothing if any run meets it.
-pub(super) fn needs(bug: Bug) -> &'static [Need] {
+/// What a bug needs to break a property; nothing if any run meets it.
+fn needs(bug: Bug, property: &str, occasion: Occasion) -> &'static [Need] {
     match bug {
+        // A start finds in the page cache what the disk has refused.
+        Bug::FailedSyncRepeated if property == "durable.recovered" => &[&[&["failed-sync"]], LOSS],
+        // The checker of images restores them itself.
+        Bug::RevisionFromRows if occasion == Occasion::Image => &[],
         Bug::EarlierTermsCommitted
         | Bug::SnapshotsShareFile
         | Bug::CheckpointDuringInstall
@@ -44,8 +76,8 @@ pub(super) fn needs(bug: Bug) -> &'static [Need] {
 }
 
 /// Whether these kinds of faults are what a bug needs, each of them once.
-pub(super) fn are_needed(kinds: &[&str], bug: Bug) -> bool {
-    let mut missing = needs(bug).to_vec();
+pub(super) fn are_needed(kinds: &[&str], bug: Bug, property: &str, occasion: Occasion) -> bool {
+    let mut missing = needs(bug, property, occasion).to_vec();
     let is_expected = |kind: &&str| {
         let serves = |need: &Need| need.iter().any(|kinds| kinds.contains(kind));
         let place = missing.iter().position(serves);
@@ -59,7 +91,14 @@ mod tests {
     use super::*;
 
     #[test]
+    fn all_kinds_are_known() {
+        let all = [RESTART, LAG, CHANGE].concat();
+        assert!(all.iter().all(|kind| crate::plan::KINDS.contains(kind)));
+    }
+
+    #[test]
     fn each_need_is_served_once() {
+        let are_needed = |kinds: &[&str], bug| are_needed(kinds, bug, "", Occasion::Turn);
         let bug = Bug::LogBeforeImage;
         assert!(are_needed(&["partition", "fuse"], bug));
         assert!(are_needed(&["crash", "power-loss"], bug));

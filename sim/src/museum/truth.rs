@@ -7,7 +7,7 @@ use quorate_core::museum::{Exhibit, plant, with_strikes};
 
 use super::needs::are_needed;
 use super::{Catch, Hunt, written};
-use crate::cause::{Cause, Need, needs};
+use crate::cause::{Cause, needs};
 use crate::shrink::{Failing, Shrinker, run_case};
 
 /// What was found out about a run that fails because of a bug, and what is true.
@@ -23,7 +23,7 @@ pub struct Explained {
     pub struck: Option<u64>,
     /// Events of the case that was written for the bug, if one was.
     pub written: Option<u64>,
-    /// How long it took to make it small, to find the needed faults, and to find everything.
+    /// How long it took to make it small, to find the needed faults, and to find all the rest.
     pub took: [Duration; 3],
 }
 
@@ -57,10 +57,10 @@ impl Hunt {
         let small = shrinker.shrink(failing);
         let shrunk = begun.elapsed();
         let begun = Instant::now();
-        needs(&small, 1);
+        let faults = needs(&small, 1);
         let asked = begun.elapsed();
         let begun = Instant::now();
-        let cause = Cause::find(&small, 1);
+        let cause = Cause::with_faults(&small, faults, 1);
         Some(Explained {
             before,
             struck: struck(&small),
@@ -99,21 +99,15 @@ impl Explained {
         self.before.1 as f64 / self.small.events.max(1) as f64
     }
 
-    /// The kinds of the faults that are said to be needed.
-    pub fn needed(&self) -> Vec<&'static str> {
-        let faults = self.cause.faults.iter();
-        let needed = faults.filter(|it| it.need != Need::NotNeeded);
-        needed.map(|it| it.kind).collect()
-    }
-
     /// Whether these are the faults that the bug needs.
     pub fn is_right(&self, exhibit: &Exhibit) -> bool {
-        are_needed(&self.needed(), exhibit.bug)
+        let (property, occasion) = (&self.small.failure.checker, self.cause.origin.occasion);
+        are_needed(&self.cause.needed(), exhibit.bug, property, occasion)
     }
 
     /// The event at which the run is said to have gone wrong.
     pub fn named(&self) -> u64 {
-        self.cause.went_wrong(&self.small)
+        self.cause.origin.event
     }
 
     /// How many events lie between that and what the bug did.

@@ -13,6 +13,7 @@ use std::path::Path;
 
 use serde_json::json;
 
+use crate::cause::Origin;
 use crate::check::places::decided_in;
 use crate::evidence::Evidence;
 use crate::record::Record;
@@ -45,6 +46,8 @@ pub struct Page<'a> {
 /// What further runs have shown.
 #[derive(Clone, Debug, Default)]
 pub struct Findings<'a> {
+    /// Where the run went wrong, if that was before it failed.
+    pub origin: Option<&'a Origin>,
     /// Which faults the failure needs.
     pub faults: Vec<Fault>,
     /// The smallest scenario that fails in the same way, as a file has it.
@@ -92,10 +95,18 @@ pub fn html(page: &Page<'_>) -> String {
     let Evidence {
         rule,
         seen,
-        moments,
+        mut moments,
         members,
     } = evidence.unwrap_or_default();
     let findings = &page.findings;
+    let origin = findings
+        .origin
+        .map(|it| (it, page.record.at_number(it.event)));
+    if let Some((_, moment)) = origin
+        && let Err(place) = moments.binary_search(&moment)
+    {
+        moments.insert(place, moment);
+    }
     let (here, there) = findings.other.as_ref().and_then(|it| it.differs).unzip();
     let marked: Vec<_> = moments.iter().copied().chain(here).collect();
     let places = choose::choose(page.record, &marked);
@@ -125,7 +136,8 @@ pub fn html(page: &Page<'_>) -> String {
             "property": failure.checker,
             "rule": rule,
             "seen": seen,
-            "places": decided_in(&failure.checker),
+            "places": decided_in(&origin.map_or(failure, |(it, _)| &it.damage).checker),
+            "origin": origin.map(|(it, moment)| json!({"text": it.sentence(page.record), "event": find(&moment)})),
             "evidence": moments.iter().filter_map(find).collect::<Vec<_>>(),
             "members": members.iter().map(|it| page.record.name(*it)).collect::<Vec<_>>(),
         })

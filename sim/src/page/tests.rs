@@ -36,6 +36,7 @@ fn the_nearest_run_that_passes_has_room_beside_the_one_that_fails() {
     let run = |seed| record(|| run_options(seed, Options::draw_standard(seed), false)).1;
     let (record, other) = (run(5), run(6));
     let findings = Findings {
+        origin: None,
         faults: vec![Fault {
             name: "m1 is cut off".to_owned(),
             need: Need::InThisOrder,

@@ -370,7 +370,7 @@ impl Search<'_, '_> {
 }
 
 /// Does something with each number below `end`, on several threads, and returns what came of it in order.
-pub(crate) fn map<T: Send>(jobs: usize, end: u64, make: impl Fn(u64) -> T + Sync) -> Vec<T> {
+pub fn map<T: Send>(jobs: usize, end: u64, make: impl Fn(u64) -> T + Sync) -> Vec<T> {
     if jobs <= 1 {
         return (0..end).map(make).collect();
     }

@@ -184,7 +184,14 @@ impl World {
                         confirmations,
                         ..
                     } = &self.raft;
-                    confirmations.check(&mut self.facts, history, member, term, open.came_ns)?;
+                    let confirmed =
+                        confirmations.check(&mut self.facts, history, member, term, open.came_ns);
+                    confirmed.map_err(|it| match self.ledger.get(position.committed) {
+                        Some(last) if last.entry.term < term => {
+                            it.means("a leader answers before its first commit")
+                        }
+                        _ => it,
+                    })?;
                 }
                 confirmed::check_answer(&mut self.facts, member, term, open.led)
             }

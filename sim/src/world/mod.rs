@@ -18,6 +18,7 @@ mod clients;
 mod comparing;
 mod ending;
 mod faults;
+mod inspection;
 mod judging;
 mod life;
 mod links;
@@ -72,6 +73,7 @@ use clients::Client;
 use comparing::{Question, Step};
 use ending::Stage;
 use faults::FaultState;
+pub use inspection::Occasion;
 use machine::{LogStage, Machine};
 use points::Remembered;
 use queue::Queue;
@@ -308,7 +310,15 @@ impl World {
 
     /// Runs it to its end, or until it has had so many events. What was wrong, if something was.
     pub(crate) fn run_until(&mut self, events_max: u64) -> Option<Violation> {
-        while self.trace.events() < events_max {
+        self.run_while(|world| world.events() < events_max)
+    }
+
+    /// The same for as long as `goes_on` says so, which is asked before each step.
+    pub(crate) fn run_while(
+        &mut self,
+        mut goes_on: impl FnMut(&mut Self) -> bool,
+    ) -> Option<Violation> {
+        while goes_on(self) {
             decisions::on_event(self.trace.events());
             match self.step() {
                 Ok(true) => {}
@@ -538,7 +548,6 @@ fn founders(count: u64) -> Vec<MemberRecord> {
     (1..=count).map(founder).collect()
 }
 
-/// The clients of a load that read and write.
 /// How leases are judged: more closely where notes of what is left are all that a new leader needs.
 fn leases(options: &Options, are_noted: bool) -> Leases {
     let election_ns = options.election().as_nanos() as u64;
@@ -549,6 +558,7 @@ fn leases(options: &Options, are_noted: bool) -> Leases {
     }
 }
 
+/// The clients of a load that read and write.
 fn clients(seed: u64, load: &Load) -> Vec<Client> {
     let groups = load.groups.iter();
     let acting = groups.filter(|group| !matches!(group.work, Work::Watch(_)));

@@ -40,6 +40,12 @@ impl<E> Queue<E> {
         self.heap.push(Reverse((at_ns, self.queued, slot)));
     }
 
+    /// The first event.
+    pub(super) fn peek(&self) -> Option<&E> {
+        let Reverse((_, _, slot)) = self.heap.peek()?;
+        self.slots[*slot as usize].as_ref()
+    }
+
     /// Takes the first event, with its time.
     pub(super) fn pop(&mut self) -> Option<(u64, E)> {
         let Reverse((at_ns, _, slot)) = self.heap.pop()?;

@@ -88,6 +88,7 @@ impl World {
         let expected = self.raft.history.at(index);
         let found = &snapshot.metadata.conf_state;
         configuration::check(&mut self.facts, from, index, found, expected)
+            .map_err(|it| it.means("a snapshot is sent with other members than those of its index"))
     }
 
     pub(super) fn on_snapshot(&mut self, parcel: Parcel) -> Result<(), Violation> {

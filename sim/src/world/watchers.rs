@@ -45,6 +45,8 @@ pub(super) struct Watcher {
     start: Option<WatchStart>,
     /// Its watches, all on one stream: the first has the id 1, and so on.
     follows: Vec<Follow>,
+    /// The revisions at which it asked them to begin when it last connected.
+    asked: Vec<i64>,
     progress_notify: bool,
     /// Whether long responses may come in parts, and the parts of one that have come.
     takes_fragments: bool,
@@ -79,6 +81,7 @@ impl Watcher {
             progress_notify: stream.chance(500_000),
             stream,
             follows,
+            asked: Vec::new(),
             at: None,
             is_pulling: false,
         }
@@ -145,6 +148,7 @@ impl Watcher {
         for follow in &mut self.follows {
             follow.next = first_revision(start, follow.next, stream, (revision, compacted));
         }
+        self.asked = self.follows.iter().map(|follow| follow.next).collect();
     }
 
     /// Takes a response: for the watch that it names, or news of how far all of them are.
@@ -355,6 +359,21 @@ impl World {
             .collect();
         for number in numbers {
             self.pull_later(member, number);
+        }
+        Ok(())
+    }
+
+    /// Each watch of a member would go on where its client is.
+    pub(super) fn inspect_watches(&self, member: MemberId) -> Result<(), Violation> {
+        let process = self.machines[&member].process.as_ref();
+        let process = process.expect("a running member");
+        for (stream, number) in &process.streams {
+            let Watcher { follows, asked, .. } = &self.watchers[*number];
+            for (id, (follow, asked)) in (1..).zip(follows.iter().zip(asked)) {
+                if let Some(cursor) = process.hub.cursor(*stream, id) {
+                    follow.check_cursor(&mut Facts::new(), &self.ledger, *asked, cursor)?;
+                }
+            }
         }
         Ok(())
     }

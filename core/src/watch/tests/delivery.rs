@@ -18,6 +18,19 @@ fn event_of_a_synced_watch_carries_its_own_revision() {
 }
 
 #[test]
+fn the_cursor_stays_at_an_event_until_it_is_pulled() {
+    let mut world = World::new();
+    world.create(watch("a", ""));
+    world.put("a", "2");
+    world.put("b", "2");
+    world.advance();
+    assert_eq!(world.hub.cursor(world.stream, 0), Some(4));
+    world.pull_all();
+    assert_eq!(world.hub.cursor(world.stream, 0), Some(6));
+    assert_eq!(world.hub.cursor(world.stream, 1), None);
+}
+
+#[test]
 fn delete_event_holds_key_and_revision_only() {
     let mut world = World::new();
     world.create(watch("a", ""));

@@ -827,6 +827,12 @@
     table.show(shown);
     if (shown.includes(selected)) table.mark(selected);
   }
+  function origin() {
+    if (!verdict?.origin) return null;
+    const { text: text2, event } = verdict.origin;
+    const show = button("Show where it went wrong", () => select(event));
+    return h("p", { class: "origin" }, quoted(text2), ". ", show);
+  }
   function header() {
     const copy = button("Copy", async () => {
       await navigator.clipboard.writeText(data.command);
@@ -845,6 +851,7 @@
       ),
       h("h1", {}, verdict ? ["Broken: ", verdict.rule] : "Nothing is broken in this run"),
       verdict && h("p", { class: "seen" }, quoted(verdict.seen)),
+      origin(),
       !!verdict?.places.length && h(
         "p",
         {},

@@ -84,6 +84,7 @@ export interface Data {
     rule: string;
     seen: string;
     places: string[];
+    origin: { text: string; event: number } | null;
     evidence: number[];
     members: string[];
   } | null;

@@ -177,6 +177,14 @@ function filter(): void {
   if (shown.includes(selected)) table.mark(selected);
 }
 
+/** Where the run went wrong, if that was before it failed. */
+function origin(): Child {
+  if (!verdict?.origin) return null;
+  const { text, event } = verdict.origin;
+  const show = button("Show where it went wrong", () => select(event));
+  return h("p", { class: "origin" }, quoted(text), ". ", show);
+}
+
 function header(): Child {
   const copy = button("Copy", async () => {
     await navigator.clipboard.writeText(data.command);
@@ -195,6 +203,7 @@ function header(): Child {
     ),
     h("h1", {}, verdict ? ["Broken: ", verdict.rule] : "Nothing is broken in this run"),
     verdict && h("p", { class: "seen" }, quoted(verdict.seen)),
+    origin(),
     !!verdict?.places.length &&
       h(
         "p",

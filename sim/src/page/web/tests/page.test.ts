@@ -41,6 +41,7 @@ before(async () => {
       rule: "an acknowledged write is on the disks of a quorum",
       seen: MARKUP,
       places: ["core/src/wal"],
+      origin: { text: "It went wrong in a sync", event: answered - 400 },
       evidence: [answered - 900, answered - 400, answered],
       members: ["m1"],
     };
@@ -102,6 +103,14 @@ test("ten thousand events open in two seconds, from less than three megabytes", 
   );
   assert.match(await page.getByRole("status").innerText(), /^10000 events/);
   assert.ok(drawn < 2000, `${drawn} ms`);
+  await close();
+});
+
+test("where the run went wrong is said on top, and one click away", async () => {
+  const { page, close } = await open(broken);
+  await page.locator("header").getByText("It went wrong in a sync").waitFor();
+  await page.getByRole("button", { name: "Show where it went wrong" }).click();
+  assert.equal(await page.locator(".step").nth(1).getAttribute("aria-current"), "");
   await close();
 });
 

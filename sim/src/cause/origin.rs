@@ -1,0 +1,172 @@
+//! Where a run went wrong: the step since which a member has held something that it should not.
+//!
+//! A lost sector shows at the next start, a wrong cursor at the next event, and which property breaks then is a matter of
+//! chance. So the run is made again with inspections: one before its last step and, if that finds damage, ever closer ones
+//! back to the step that did it. Where nothing is damaged, the failure is its own origin.
+//!
+//! ```text
+//!   sound   sound   sound │ damaged   damaged   fails
+//!                 ┌───────┴──┐
+//!                 s  s  s  d  d        again, between these two
+//! ```
+
+use quorate_core::types::MemberId;
+
+use crate::options::Case;
+use crate::record::Record;
+use crate::run::{Failure, failure_of};
+use crate::world::{Occasion, World};
+use crate::{decisions, effort};
+
+/// Inspections in each further run.
+const INSPECTIONS: u64 = 16;
+
+/// What went wrong first, of all that led to a failure.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Origin {
+    /// The event at which it did.
+    pub event: u64,
+    /// What was being done.
+    pub occasion: Occasion,
+    /// What was wrong then.
+    pub damage: Failure,
+    /// Whether it lay hidden until a later step.
+    pub is_latent: bool,
+}
+
+/// A run after one of its steps.
+struct Inspected {
+    step: u64,
+    /// The first event of that step.
+    event: u64,
+    occasion: Occasion,
+    damaged: Vec<(MemberId, Failure)>,
+}
+
+impl Origin {
+    /// `None` if the run holds.
+    pub fn find(case: &Case) -> Option<Self> {
+        let (mut steps, mut occasion) = (0_u64, Occasion::Other);
+        let (failure, event) = with_world(case, |world| {
+            let failure = failure_of(|| {
+                world.run_while(|world| {
+                    (steps, occasion) = (steps + 1, world.occasion());
+                    true
+                })
+            });
+            (failure, world.events())
+        });
+        let own = Self {
+            event,
+            occasion,
+            damage: failure?,
+            is_latent: false,
+        };
+        Some(latent(case, steps - 1).unwrap_or(own))
+    }
+
+    /// When, and what was wrong then, with the names of the run's record.
+    pub fn sentence(&self, record: &Record) -> String {
+        let Self {
+            event,
+            occasion,
+            damage,
+            is_latent,
+        } = self;
+        let unseen = if *is_latent {
+            ", and showed only later"
+        } else {
+            ""
+        };
+        let damage = record.plain(&damage.message);
+        format!("It went wrong at event {event}, {occasion}{unseen}: {damage}")
+    }
+
+    /// Whether the same went wrong in the same way, while the same was done.
+    pub fn is_like(&self, other: &Self) -> bool {
+        self.occasion == other.occasion && self.damage.is_like(&other.damage)
+    }
+}
+
+/// The oldest damage of those that are there after this step.
+fn latent(case: &Case, step: u64) -> Option<Origin> {
+    let last = inspect(case, &[step]).pop();
+    let mut since = last.filter(|it| !it.damaged.is_empty())?;
+    let mut sound = 0;
+    while sound + 1 < since.step {
+        let stride = (since.step - sound).div_ceil(INSPECTIONS);
+        let steps = (sound + stride..since.step).step_by(stride as usize);
+        for mut earlier in inspect(case, &steps.collect::<Vec<_>>()).into_iter().rev() {
+            // What has healed since has not led to the failure.
+            let lasts = |member: &MemberId| since.damaged.iter().any(|(it, _)| it == member);
+            earlier.damaged.retain(|(member, _)| lasts(member));
+            if earlier.damaged.is_empty() {
+                sound = earlier.step;
+                break;
+            }
+            since = earlier;
+        }
+    }
+    Some(Origin {
+        event: since.event,
+        occasion: since.occasion,
+        damage: since.damaged.swap_remove(0).1,
+        is_latent: true,
+    })
+}
+
+/// Makes the run, and inspects it after each of these steps, which ascend.
+fn inspect(case: &Case, steps: &[u64]) -> Vec<Inspected> {
+    let mut inspected = Vec::new();
+    let (mut step, mut event, mut occasion) = (0, 0, Occasion::Other);
+    with_world(case, |world| {
+        world.run_while(|world| {
+            if steps[inspected.len()] == step {
+                inspected.push(Inspected {
+                    step,
+                    event: world.events().min(event),
+                    occasion,
+                    damaged: world.inspect(),
+                });
+            }
+            (step, event, occasion) = (step + 1, world.events() + 1, world.occasion());
+            inspected.len() < steps.len()
+        })
+    });
+    inspected
+}
+
+fn with_world<T>(case: &Case, run: impl FnOnce(&mut World) -> T) -> T {
+    decisions::with_chance(case.chance, || {
+        let world = World::new(case.seed, case.options.clone(), false);
+        let mut world = world.with_policies(case.policies);
+        let done = run(&mut world);
+        effort::on_run(world.events());
+        done
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::options::Options;
+    use crate::run::run_at_most;
+
+    #[test]
+    fn inspections_find_nothing_in_sound_runs_and_change_nothing() {
+        for seed in 0..20 {
+            let case = Case::new(seed, Options::draw(seed));
+            let mut world = World::new(seed, case.options.clone(), false);
+            let mut steps = 0_u64;
+            let violation = world.run_while(|world| {
+                steps += 1;
+                if steps.is_multiple_of(499) {
+                    assert_eq!(world.inspect(), [], "seed {seed}, step {steps}");
+                }
+                world.events() < 20_000
+            });
+            let plain = run_at_most(case, false, 20_000);
+            assert_eq!(Some(world.finish(violation).hash), plain.hash, "{seed}");
+        }
+    }
+}

@@ -1,0 +1,147 @@
+//! Inspections: everything that members hold, on their disks and in memory, against what the committed log makes.
+//!
+//! A run can afford that only now and then, so it fails when damage is used, which may be long after it was done. An
+//! inspection draws nothing and leaves no event: the run goes on as if there had been none.
+
+use std::fmt;
+
+use quorate_core::checkpoint::DATABASE;
+use quorate_core::types::MemberId;
+
+use super::machine::LogStage;
+use super::{Doing, Event, World};
+use crate::check::{Facts, Violation, durability, snapshot, state};
+use crate::run::{Failure, failure_of};
+
+/// What a step of a run was, as far as that tells which code has run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Occasion {
+    /// A process began, and read its disk.
+    Start,
+    /// A node took its inputs.
+    Turn,
+    /// The log was written.
+    Append,
+    /// The log was synced.
+    Sync,
+    /// The disk refused a sync.
+    FailedSync,
+    /// A checkpoint or a backup was written.
+    Image,
+    /// A snapshot arrived.
+    Snapshot,
+    /// A watcher read its stream.
+    Pull,
+    /// Something outside of the members.
+    Other,
+}
+
+/// With the function of the core that was called.
+impl fmt::Display for Occasion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Start => "at a start (replica::open, Found::recover)",
+            Self::Turn => "in a turn (Node::flush, Hub::advance)",
+            Self::Append => "in a write to the log (Replica::append)",
+            Self::Sync => "in a sync of the log (Replica::finish)",
+            Self::FailedSync => "in a sync that the disk refused (Replica::finish)",
+            Self::Image => "while an image was written (checkpoint::Job)",
+            Self::Snapshot => "when a snapshot arrived (checkpoint::Arrival)",
+            Self::Pull => "while a watch was read (Hub::next)",
+            Self::Other => "between the steps of members",
+        })
+    }
+}
+
+impl World {
+    /// Events so far.
+    pub(crate) fn events(&self) -> u64 {
+        self.trace.events()
+    }
+
+    /// What the next step will be.
+    pub(crate) fn occasion(&self) -> Occasion {
+        match self.queue.peek() {
+            Some(Event::Boot { .. }) => Occasion::Start,
+            Some(Event::Snapshot(_)) => Occasion::Snapshot,
+            Some(Event::Process { member, what, .. }) => match what {
+                Doing::Turn => Occasion::Turn,
+                Doing::Log(LogStage::Finish) if self.machines[member].disk.fails_next_sync() => {
+                    Occasion::FailedSync
+                }
+                Doing::Log(LogStage::Append) => Occasion::Append,
+                Doing::Log(LogStage::Finish) => Occasion::Sync,
+                Doing::Checkpoint | Doing::Backup(..) => Occasion::Image,
+                Doing::Pull(_) => Occasion::Pull,
+                Doing::Segment(_) | Doing::Compare(_) => Occasion::Other,
+            },
+            _ => Occasion::Other,
+        }
+    }
+
+    /// The members that hold something wrong, and what.
+    pub(crate) fn inspect(&mut self) -> Vec<(MemberId, Failure)> {
+        let damaged = self.members().into_iter().filter_map(|member| {
+            let damage = failure_of(|| self.inspect_member(member).err())?;
+            Some((member, damage))
+        });
+        damaged.collect()
+    }
+
+    /// From the disk upwards: what is wrong there explains what is wrong in memory.
+    fn inspect_member(&mut self, member: MemberId) -> Result<(), Violation> {
+        self.inspect_log(member)?;
+        if self.corruption.is_anybody() {
+            return Ok(());
+        }
+        self.inspect_image(member)?;
+        let Some(process) = &self.machines[&member].process else {
+            return Ok(());
+        };
+        let (applied, view) = (process.node.applied().0, process.node.view());
+        let (facts, ledger) = (&mut Facts::new(), &self.ledger);
+        state::check_history(facts, ledger, member, applied, &view)?;
+        state::check_revisions(facts, ledger, member, applied, &view)?;
+        state::check_content(facts, ledger, member, &view)?;
+        process.node.check_content();
+        process.hub.check();
+        self.inspect_watches(member)?;
+        self.audit_rules(member)
+    }
+
+    fn inspect_log(&self, member: MemberId) -> Result<(), Violation> {
+        let (disk, shadow) = (&self.machines[&member].disk, self.raft.shadow(member));
+        let facts = &mut Facts::new();
+        self.raft.check_written(facts, member)?;
+        durability::check_platter(facts, member, disk, &self.log_options(), shadow)
+            .map_err(|it| it.means("a power loss would take what was synced"))
+    }
+
+    /// The image that a power loss would leave is whole, and not older than the member believes.
+    fn inspect_image(&self, member: MemberId) -> Result<(), Violation> {
+        let disk = &self.machines[&member].disk;
+        let image = disk.durable_image_of(DATABASE).read_file(DATABASE);
+        let loaded = image.clone().map(snapshot::load).transpose();
+        let loaded = loaded.map_err(|error| {
+            let detail = format!("no whole image is left on the disk of {member:?}: {error}");
+            Violation::new("durable.platter", detail)
+        })?;
+        let found = loaded.as_ref().map_or(0, |(it, _)| it.consistent_index.0);
+        let believed = self.images.of(member);
+        let is_durable = image == disk.read_file(DATABASE);
+        let has_process = self.machines[&member].process.is_some();
+        if found < believed && !(is_durable && has_process) {
+            let detail = format!(
+                "an older image would come back with a power loss: {member:?} relies on one at {believed}, durable is {found}"
+            );
+            return Err(Violation::new("durable.platter", detail));
+        }
+        // A process may have ended between putting an image in its place and saying so.
+        let index = if has_process { believed } else { found };
+        let Some(loaded) = loaded.filter(|_| is_durable) else {
+            return Ok(());
+        };
+        let known = (&self.ledger, &self.raft.history);
+        snapshot::Images::default().check_written(&mut Facts::new(), known, member, index, loaded)
+    }
+}
