@@ -21,6 +21,7 @@ use tempfile::TempDir;
 
 use super::load::drive;
 use super::raw;
+use super::report::median;
 use super::work::Work;
 use crate::cluster::Cluster;
 use crate::cores::{go_first, stay_on};
@@ -255,9 +256,4 @@ fn call_in_bursts(address: &str, work: Work, times: usize, end: Instant) -> io::
         ended += done as u64;
     }
     Ok(ended)
-}
-
-fn median(mut values: Vec<f64>) -> f64 {
-    values.sort_by(f64::total_cmp);
-    values.get(values.len() / 2).copied().unwrap_or(0.0)
 }

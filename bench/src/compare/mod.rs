@@ -112,14 +112,14 @@ async fn measure_all(options: &Options, directory: &Path) -> Result<Vec<Row>, St
     compare(options, &ours, &etcd, Work::Range(100), 64, &mut rows).await?;
     compare(options, &ours, &etcd, Work::Range(10_000), 4, &mut rows).await?;
     rows.push(memory("resident memory after reads", &ours, &etcd));
-    let restart = [restart(&mut ours).await?, restart(&mut etcd).await?];
-    rows.push(row(
-        "restart to first linearizable read".into(),
-        "s",
-        restart[0],
-        restart[1],
-        false,
-    ));
+    let mut restarts = [Vec::new(), Vec::new()];
+    for _ in 0..options.rounds {
+        for (of, subject) in restarts.iter_mut().zip([&mut ours, &mut etcd]) {
+            of.push(restart(subject).await?);
+        }
+    }
+    let what = "restart to first linearizable read".into();
+    rows.push(Row::of_rounds(what, "s", restarts, false));
     for in_flight in [1, 64, 256, 1000] {
         compare(options, &ours, &etcd, Work::Put, in_flight, &mut rows).await?;
     }
@@ -139,13 +139,7 @@ async fn measure_all(options: &Options, directory: &Path) -> Result<Vec<Row>, St
 }
 
 fn row(what: String, unit: &'static str, ours: f64, etcd: f64, more_is_better: bool) -> Row {
-    Row {
-        what,
-        unit,
-        ours,
-        etcd,
-        more_is_better,
-    }
+    Row::of_rounds(what, unit, [vec![ours], vec![etcd]], more_is_better)
 }
 
 async fn start(
@@ -227,9 +221,8 @@ async fn compare(
             of.push(round(options, subject, work, in_flight)?);
         }
     }
-    let [ours, etcd] = figures.map(|figures| median(&figures));
     let what = format!("{}, {in_flight} in flight", work.name());
-    push_rows(&what, ours, etcd, rows);
+    push_rows(&what, &figures, rows);
     Ok(())
 }
 
@@ -272,45 +265,22 @@ async fn compare_tasks(
             of.push(figures_of(&latency, duration, subject.cpu_seconds() - cpu));
         }
     }
-    let [ours, etcd] = figures.map(|figures| median(&figures));
-    push_rows(what, ours, etcd, rows);
+    push_rows(what, &figures, rows);
     Ok(())
 }
 
-fn push_rows(what: &str, ours: Figures, etcd: Figures, rows: &mut Vec<Row>) {
-    eprintln!(
-        "{what}: ours {ours:?}\n{:indent$}  etcd {etcd:?}",
-        "",
-        indent = what.len()
-    );
-    rows.push(row(
-        what.to_string(),
-        "1/s",
-        ours.per_second,
-        etcd.per_second,
-        true,
-    ));
-    rows.push(row(
-        format!("{what}: p50"),
-        "ms",
-        ours.p50_ms,
-        etcd.p50_ms,
-        false,
-    ));
-    rows.push(row(
-        format!("{what}: p99"),
-        "ms",
-        ours.p99_ms,
-        etcd.p99_ms,
-        false,
-    ));
-    rows.push(row(
-        format!("{what}: server CPU"),
-        "us/op",
-        ours.cpu_us,
-        etcd.cpu_us,
-        false,
-    ));
+/// The rows of one load, from our rounds and from etcd's.
+fn push_rows(what: &str, rounds: &[Vec<Figures>; 2], rows: &mut Vec<Row>) {
+    let mut push = |name: &str, unit, figure: fn(&Figures) -> f64, more_is_better| {
+        let rounds = rounds.each_ref().map(|it| it.iter().map(figure).collect());
+        let row = Row::of_rounds(format!("{what}{name}"), unit, rounds, more_is_better);
+        eprintln!("{row}");
+        rows.push(row);
+    };
+    push("", "1/s", |it| it.per_second, true);
+    push(": p50", "ms", |it| it.p50_ms, false);
+    push(": p99", "ms", |it| it.p99_ms, false);
+    push(": server CPU", "us/op", |it| it.cpu_us, false);
 }
 
 /// One round of the cheap client.
@@ -368,21 +338,6 @@ fn figures_of(latency: &Histogram<u64>, duration: Duration, cpu_seconds: f64) ->
     }
 }
 
-/// Each figure's median by itself.
-fn median(rounds: &[Figures]) -> Figures {
-    let of = |figure: fn(&Figures) -> f64| {
-        let mut values: Vec<_> = rounds.iter().map(figure).collect();
-        values.sort_by(f64::total_cmp);
-        values[values.len() / 2]
-    };
-    Figures {
-        per_second: of(|round| round.per_second),
-        p50_ms: of(|round| round.p50_ms),
-        p99_ms: of(|round| round.p99_ms),
-        cpu_us: of(|round| round.cpu_us),
-    }
-}
-
 fn memory(what: &str, ours: &Subject, etcd: &Subject) -> Row {
     let of = |subject: &Subject| {
         let bytes = subject
@@ -400,18 +355,13 @@ fn memory(what: &str, ours: &Subject, etcd: &Subject) -> Row {
     row(what.to_string(), "MB", of(ours), of(etcd), false)
 }
 
-/// Kills the first member and starts it again; returns the seconds until it answers.
+/// Kills all members and starts them again; returns the seconds until the first one answers.
 async fn restart(subject: &mut Subject) -> Result<f64, String> {
-    let mut times = Vec::new();
-    for _ in 0..3 {
-        for number in 0..subject.cluster.size() {
-            subject.cluster.kill(number);
-        }
-        for number in 0..subject.cluster.size() {
-            subject.cluster.start(number)?;
-        }
-        times.push(wait_for_read(subject).await?);
+    for number in 0..subject.cluster.size() {
+        subject.cluster.kill(number);
     }
-    times.sort_by(f64::total_cmp);
-    Ok(times[1])
+    for number in 0..subject.cluster.size() {
+        subject.cluster.start(number)?;
+    }
+    wait_for_read(subject).await
 }

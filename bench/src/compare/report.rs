@@ -1,6 +1,6 @@
 //! The table and the chart.
 
-use std::fmt::Write as _;
+use std::fmt::{self, Write as _};
 use std::path::Path;
 
 use plotters::prelude::*;
@@ -12,11 +12,32 @@ pub(super) struct Row {
     pub(super) unit: &'static str,
     pub(super) ours: f64,
     pub(super) etcd: f64,
+    /// The lowest and the highest ratio of two rounds that followed each other, if there were several.
+    spread: Option<(f64, f64)>,
     /// Whether a higher number is the better one.
     pub(super) more_is_better: bool,
 }
 
 impl Row {
+    /// The medians of our rounds and of etcd's.
+    pub(super) fn of_rounds(
+        what: String,
+        unit: &'static str,
+        [ours, etcd]: [Vec<f64>; 2],
+        more_is_better: bool,
+    ) -> Self {
+        let ratios = ours.iter().zip(&etcd).map(|(ours, etcd)| ours / etcd);
+        let spread = ratios.clone().reduce(f64::min).zip(ratios.reduce(f64::max));
+        Self {
+            what,
+            unit,
+            spread: spread.filter(|_| ours.len() > 1),
+            ours: median(ours),
+            etcd: median(etcd),
+            more_is_better,
+        }
+    }
+
     /// How many times better ours is.
     fn advantage(&self) -> f64 {
         if self.more_is_better {
@@ -25,6 +46,27 @@ impl Row {
             self.etcd / self.ours
         }
     }
+}
+
+/// As a line of the table.
+impl fmt::Display for Row {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { what, unit, .. } = self;
+        let (ours, etcd, ratio) = (number(self.ours), number(self.etcd), self.ours / self.etcd);
+        let spread = self
+            .spread
+            .map(|(min, max)| format!("{min:.2} to {max:.2}"));
+        let spread = spread.unwrap_or_default();
+        write!(
+            f,
+            "| {what} | {unit} | {ours} | {etcd} | {ratio:.2} | {spread} |"
+        )
+    }
+}
+
+pub(super) fn median(mut values: Vec<f64>) -> f64 {
+    values.sort_by(f64::total_cmp);
+    values.get(values.len() / 2).copied().unwrap_or(0.0)
 }
 
 /// Prints the table, and leaves table, figures and chart under a name.
@@ -43,17 +85,11 @@ pub(super) fn store(output: &Path, name: &str, rows: &[Row]) -> Result<(), Strin
 
 /// The table in Markdown.
 fn table(rows: &[Row]) -> String {
-    let mut text =
-        String::from("| what | unit | quorate | etcd | quorate / etcd |\n|---|---|--:|--:|--:|\n");
+    let mut text = String::from(
+        "| what | unit | quorate | etcd | quorate / etcd | spread |\n|---|---|--:|--:|--:|--:|\n",
+    );
     for row in rows {
-        let (ours, etcd) = (number(row.ours), number(row.etcd));
-        let _ = writeln!(
-            text,
-            "| {} | {} | {ours} | {etcd} | {:.2} |",
-            row.what,
-            row.unit,
-            row.ours / row.etcd
-        );
+        let _ = writeln!(text, "{row}");
     }
     text
 }
@@ -70,7 +106,7 @@ fn number(value: f64) -> String {
 fn chart(rows: &[Row], file: &Path) -> Result<(), String> {
     let height = 60 + 26 * u32::try_from(rows.len()).expect("a short table");
     let area = SVGBackend::new(file, (900, height)).into_drawing_area();
-    let fail = |error: &dyn std::fmt::Display| format!("{}: {error}", file.display());
+    let fail = |error: &dyn fmt::Display| format!("{}: {error}", file.display());
     area.fill(&WHITE).map_err(|error| fail(&error))?;
     let title = "How many times better than etcd (right of the line is better)";
     area.draw(&Text::new(title, (20, 16), ("sans-serif", 17)))
@@ -103,4 +139,19 @@ fn chart(rows: &[Row], file: &Path) -> Result<(), String> {
     let line = PathElement::new(vec![(480, 40), (480, bottom)], BLACK.stroke_width(1));
     area.draw(&line).map_err(|error| fail(&error))?;
     area.present().map_err(|error| fail(&error))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_row_has_the_ratio_of_the_medians_and_the_spread_of_its_rounds() {
+        let line = |rounds| Row::of_rounds("put".into(), "1/s", rounds, true).to_string();
+        assert_eq!(
+            line([vec![9.0, 4.0, 8.0], vec![3.0, 2.0, 1.0]]),
+            "| put | 1/s | 8.00 | 2.00 | 4.00 | 2.00 to 8.00 |"
+        );
+        assert!(line([vec![4.0], vec![2.0]]).ends_with("| 2.00 |  |"));
+    }
 }

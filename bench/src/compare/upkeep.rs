@@ -191,9 +191,8 @@ fn puts(options: &super::Options, sides: &[Side<'_>], rows: &mut Vec<Row>) -> Re
         }
     }
     for (of_both, (_, name)) in figures.iter().zip(BESIDE) {
-        let [ours, etcd] = of_both.each_ref().map(|rounds| super::median(rounds));
         let what = format!("put, {IN_FLIGHT} in flight{name}");
-        super::push_rows(&what, ours, etcd, rows);
+        super::push_rows(&what, of_both, rows);
     }
     Ok(())
 }
