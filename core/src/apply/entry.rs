@@ -26,6 +26,18 @@ pub fn read(entry: Bytes) -> Result<Option<pb::InternalRaftRequest>, ReadError> 
     }
 }
 
+/// Reads as [`read`] does, and lends the request. It has room for one of every kind: to return it costs more than to read it.
+pub(crate) fn with_request<T>(
+    entry: &Bytes,
+    take: impl FnOnce(&pb::InternalRaftRequest) -> T,
+) -> Result<Option<T>, ReadError> {
+    let mut request = pb::InternalRaftRequest::default();
+    match request.merge(entry.clone()) {
+        Ok(()) => Ok(Some(take(&request))),
+        Err(_) => Ok(read(entry.clone())?.as_ref().map(take)),
+    }
+}
+
 /// Of a request of etcd's v2 API what tells it apart.
 #[derive(Clone, PartialEq, Message)]
 struct OldRequest {

@@ -121,7 +121,7 @@ impl Store {
 
     /// An honest estimate of the size of the database image, rows that a compaction still has to remove included.
     pub fn size_bytes(&self) -> u64 {
-        self.view().size_bytes()
+        self.shared.read().size_bytes()
     }
 
     /// Panics if the index is not sound. Looks at every key.

@@ -54,9 +54,11 @@ impl Node {
                 Ok(())
             }
             eraftpb::EntryType::EntryNormal => {
-                let request = entry::read(entry.data.clone())
-                    .map_err(|error| entry::stuck(index, entry::not_a_request(&error)))?;
-                request.map_or(Ok(()), |request| self.apply_request(request))
+                let applied =
+                    entry::with_request(&entry.data, |request| self.apply_request(request));
+                let applied =
+                    applied.map_err(|error| entry::stuck(index, entry::not_a_request(&error)))?;
+                applied.unwrap_or(Ok(()))
             }
             eraftpb::EntryType::EntryConfChange => {
                 let change: raftpb::ConfChange = decode(consensus::change_in(entry))
@@ -81,7 +83,7 @@ impl Node {
         }
     }
 
-    fn apply_request(&mut self, request: pb::InternalRaftRequest) -> Result<(), ApplyError> {
+    fn apply_request(&mut self, request: &pb::InternalRaftRequest) -> Result<(), ApplyError> {
         let ticket = Ticket(
             request
                 .header
@@ -99,9 +101,9 @@ impl Node {
         }
         let began = self.measured.began();
         let quota_bytes = self.config.quota_bytes;
-        let applied = self.state.apply(self.now, quota_bytes, &request, answer)?;
+        let applied = self.state.apply(self.now, quota_bytes, request, answer)?;
         self.measured
-            .applied(began, measure::operation(&request), &applied);
+            .applied(began, measure::operation(request), &applied);
         if applied == Err(RequestError::NoSpace) && !had_no_space {
             self.upkeep.wants_no_space_alarm = true;
         }
