@@ -8,6 +8,7 @@
 mod codec;
 pub mod compression;
 pub mod messages;
+pub mod metadata;
 
 pub use self::codec::{MessageCodec, MessageDecoder};
 

@@ -3,7 +3,6 @@
 //! Owns no call itself. A new one is a variant here, and a compile error until its row answers every question:
 //! admission, permission, metrics and names all ask this type.
 
-use std::collections::HashMap;
 use std::sync::LazyLock;
 
 /// One call of the API.
@@ -282,9 +281,13 @@ impl Rpc {
 
     /// The call with a path such as `/etcdserverpb.KV/Put`.
     pub(crate) fn at(path: &str) -> Option<Self> {
-        static PATHS: LazyLock<HashMap<String, Rpc>> =
-            LazyLock::new(|| Rpc::ALL.map(|rpc| (rpc.path(), rpc)).into());
-        PATHS.get(path).copied()
+        static PATHS: LazyLock<[String; Rpc::ALL.len()]> =
+            LazyLock::new(|| Rpc::ALL.map(Rpc::path));
+        // The frequent ones come first, and are found sooner than a hash is made.
+        PATHS
+            .iter()
+            .position(|known| known == path)
+            .map(Self::at_place)
     }
 
     /// The path of its requests.

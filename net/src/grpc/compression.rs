@@ -3,6 +3,8 @@
 use http::{HeaderMap, HeaderValue};
 use tonic::Status;
 
+use super::metadata::find;
+
 const ENCODING: &str = "grpc-encoding";
 /// Tells in what encoding a settled call is answered; absent if in none.
 pub const ACCEPTED: &str = "grpc-accept-encoding";
@@ -12,11 +14,14 @@ pub const ACCEPTED: &str = "grpc-accept-encoding";
 /// # Errors
 /// When the call is in another encoding than gzip.
 pub fn settle(headers: &mut HeaderMap) -> Result<(), Status> {
-    match headers.get(ENCODING).map(HeaderValue::as_bytes) {
+    match find(headers, ENCODING).map(HeaderValue::as_bytes) {
         // Clients list what they can read with each call. Compressed answers cost time, and only some want them.
         None | Some(b"" | b"identity") => {
-            headers.remove(ENCODING);
-            headers.remove(ACCEPTED);
+            for name in [ENCODING, ACCEPTED] {
+                if find(headers, name).is_some() {
+                    headers.remove(name);
+                }
+            }
             Ok(())
         }
         Some(b"gzip") => {

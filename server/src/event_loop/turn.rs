@@ -12,7 +12,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -136,15 +136,29 @@ pub(crate) async fn in_turns<F: Future>(event_loop: EventLoop, connection: F) ->
 }
 
 /// Runs a part of a connection, which begins nothing more when the connection's turn is over.
-pub(crate) async fn in_turn<F: Future>(event_loop: EventLoop, part: F) -> F::Output {
-    let mut part = pin!(part);
-    poll_fn(|context| {
-        if is_over(&event_loop, context) {
+pub(crate) fn in_turn(
+    event_loop: EventLoop,
+    part: impl Future<Output = ()> + Send + 'static,
+) -> Part {
+    let part = Box::pin(part);
+    Part { event_loop, part }
+}
+
+/// See [`in_turn`]. An `async fn` would hold the part twice, and copy it when it is first polled.
+pub(crate) struct Part {
+    event_loop: EventLoop,
+    part: Pin<Box<dyn Future<Output = ()> + Send>>,
+}
+
+impl Future for Part {
+    type Output = ();
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
+        if is_over(&self.event_loop, context) {
             return Poll::Pending;
         }
-        part.as_mut().poll(context)
-    })
-    .await
+        self.part.as_mut().poll(context)
+    }
 }
 
 /// Whether the turn is over. The task then is woken for its next one; its parts keep their order.

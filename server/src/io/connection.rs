@@ -10,7 +10,7 @@
 use std::convert::Infallible;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt as _;
@@ -135,6 +135,8 @@ async fn serve_http2(
     let room = HeaderRoom::default();
     let connection = protocol::Builder::new(spawner.clone())
         .timer(Timer::new())
+        // Answers of gRPC have none; pages get theirs below.
+        .auto_date_header(false)
         .max_concurrent_streams(limits.streams_max())
         .max_pending_accept_reset_streams(http2::CANCELLED_CALLS_MAX)
         .max_local_error_reset_streams(http2::WRONG_FRAMES_MAX)
@@ -186,12 +188,16 @@ fn answer_http2(
                 let name = CertificateName(Arc::clone(user));
                 request.extensions_mut().insert(name);
             }
-            Either::Left(services.call(request))
+            Either::Left(services.call(request.map(Body::new)))
         }
         _ => {
             let (visitor, services) = (visitor.clone(), Arc::clone(services));
             Either::Right(Box::pin(async move {
-                Ok(answer_http(kind, &visitor, &services, request).await)
+                let mut page = answer_http(kind, &visitor, &services, request).await;
+                let now = httpdate::fmt_http_date(SystemTime::now());
+                let now = now.try_into().expect("a date is ASCII");
+                page.headers_mut().insert(http::header::DATE, now);
+                Ok(page)
             }))
         }
     }

@@ -14,9 +14,8 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use futures_util::stream::futures_unordered::IntoIter;
 
-use crate::event_loop::{Ending, EventLoop, turn};
-
-type Stream = Pin<Box<dyn Future<Output = ()> + Send>>;
+use crate::event_loop::turn::{self, Part as Stream};
+use crate::event_loop::{Ending, EventLoop};
 
 /// Takes the futures that hyper wants to run beside the connection.
 #[derive(Clone)]
@@ -49,7 +48,7 @@ where
 {
     fn execute(&self, future: F) {
         let stream = turn::in_turn(self.event_loop.clone(), future);
-        self.lock().push(Box::pin(stream));
+        self.lock().push(stream);
     }
 }
 

@@ -244,6 +244,20 @@ async fn http1_is_told_from_http2() {
 }
 
 #[tokio::test]
+async fn over_http2_pages_have_a_date_and_calls_have_none() {
+    let echo = Echo::start(1);
+    let answer = echo.client().await.put(put(1)).await.expect("it is legal");
+    assert!(!answer.metadata().contains_key("date"));
+    let endpoint = tonic::transport::Endpoint::new(format!("http://{}", echo.address));
+    let channel = endpoint.expect("it is a URL").connect_lazy();
+    let request = http::Request::get("/version").body(tonic::body::Body::empty());
+    let page = tower::ServiceExt::oneshot(channel, request.expect("it is legal")).await;
+    let page = page.expect("it listens");
+    let date = page.headers()["date"].to_str().expect("it is text");
+    assert!(httpdate::parse_http_date(date).is_ok(), "{date}");
+}
+
+#[tokio::test]
 async fn headers_of_http1_have_an_end() {
     let echo = Echo::start(1);
     let start = "GET /nowhere HTTP/1.1\r\nhost: x\r\na: ";

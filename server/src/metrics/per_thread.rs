@@ -162,8 +162,12 @@ impl ThreadMetrics {
         let version = version
             .filter(|version| version.len() <= CLIENT_VERSION_BYTES_MAX)
             .unwrap_or("unknown");
-        let is_known = requests.contains_key(&(version.to_owned(), kind));
-        let kept = if is_known || requests.len() < CLIENT_VERSIONS_MAX {
+        let mut known = requests.iter_mut();
+        if let Some((_, count)) = known.find(|(key, _)| key.0 == version && key.1 == kind) {
+            *count += 1;
+            return;
+        }
+        let kept = if requests.len() < CLIENT_VERSIONS_MAX {
             version
         } else {
             "unknown"

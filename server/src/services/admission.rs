@@ -2,6 +2,7 @@
 
 use http::{HeaderMap, HeaderValue, Response};
 use quorate_core::error::RequestError;
+use quorate_net::grpc::metadata;
 use tonic::body::Body;
 
 use crate::event_loop::EventLoop;
@@ -13,7 +14,7 @@ pub(super) fn admit(
     rpc: Option<Rpc>,
     headers: &HeaderMap,
 ) -> Result<(), RequestError> {
-    if let Some(version) = headers.get("client-api-version")
+    if let Some(version) = metadata::find(headers, "client-api-version")
         && std::str::from_utf8(version.as_bytes()).is_err()
     {
         return Err(RequestError::InvalidClientAPIVersion);
@@ -34,15 +35,13 @@ pub(super) fn admit(
 
 /// Whether the caller wants an error rather than to wait for a leader.
 pub(super) fn requires_leader(headers: &HeaderMap) -> bool {
-    headers
-        .get("hasleader")
-        .is_some_and(|value| value == "true")
+    metadata::find(headers, "hasleader").is_some_and(|value| value == "true")
 }
 
 /// Gives the refusal of a message over the receive limit the code and text that etcd's clients know.
 pub(super) fn reword_too_large(response: &mut Response<Body>) {
     let headers = response.headers_mut();
-    let Some(code) = headers.get("grpc-status") else {
+    let Some(code) = metadata::find(headers, "grpc-status") else {
         return;
     };
     let said = headers.get("grpc-message");

@@ -6,11 +6,12 @@
 
 use std::sync::Arc;
 
+use http::{Extensions, HeaderMap, HeaderValue};
 use quorate_core::auth::{Identity, Rules};
 use quorate_core::boundary::{Request as NodeRequest, Response as Answer};
 use quorate_core::error::RequestError;
 use quorate_core::types::{Index, LeaseId};
-use tonic::metadata::{Ascii, MetadataValue};
+use quorate_net::grpc::metadata;
 use tonic::{Request, Status};
 
 use super::{mismatch, status};
@@ -37,7 +38,7 @@ pub(crate) struct CertificateName(pub(crate) Arc<str>);
 pub(super) struct Caller {
     /// Where the call came in, and what is asked in its name is asked.
     event_loop: EventLoop,
-    token: Option<MetadataValue<Ascii>>,
+    token: Option<HeaderValue>,
     /// The common name of the client's certificate.
     certificate: Option<Arc<str>>,
 }
@@ -52,20 +53,31 @@ pub(super) struct Permit {
 impl Caller {
     /// The one that made this call.
     pub(super) fn of<T>(event_loop: &EventLoop, request: &Request<T>) -> Self {
-        let metadata = request.metadata();
+        Self::of_parts(
+            event_loop,
+            request.metadata().as_ref(),
+            request.extensions(),
+        )
+    }
+
+    /// The same, of a call that the stubs have not read.
+    pub(super) fn of_parts(
+        event_loop: &EventLoop,
+        headers: &HeaderMap,
+        extensions: &Extensions,
+    ) -> Self {
+        let token = TOKEN_KEYS
+            .iter()
+            .find_map(|key| metadata::find(headers, key));
         Self {
             event_loop: event_loop.clone(),
-            token: TOKEN_KEYS
-                .iter()
-                .find_map(|key| metadata.get(*key))
-                .cloned(),
-            certificate: certificate_name(request),
+            token: token.cloned(),
+            certificate: certificate_name(headers, extensions),
         }
     }
 
     /// The one that showed this token to another member.
-    pub(super) fn with_token(event_loop: &EventLoop, token: Option<http::HeaderValue>) -> Self {
-        let token = token.and_then(|token| MetadataValue::try_from(token.as_bytes()).ok());
+    pub(super) fn with_token(event_loop: &EventLoop, token: Option<HeaderValue>) -> Self {
         Self {
             token,
             ..Self::nobody(event_loop)
@@ -73,9 +85,8 @@ impl Caller {
     }
 
     /// The token, for another member.
-    pub(super) fn token(&self) -> Option<http::HeaderValue> {
-        let token = self.token.as_ref()?;
-        http::HeaderValue::from_bytes(token.as_bytes()).ok()
+    pub(super) fn token(&self) -> Option<HeaderValue> {
+        self.token.clone()
     }
 
     /// This member itself.
@@ -125,7 +136,8 @@ impl Caller {
         match state.guard.look_up(token) {
             Told::User(who) => Ok(Some(who)),
             Told::Invalid => Err(RequestError::InvalidAuthToken),
-            Told::After(index) => look_up_later(state, token, index).await.map(Some),
+            // In a box: it is rare, and the future of every call would have room for its timer.
+            Told::After(index) => Box::pin(look_up_later(state, token, index)).await.map(Some),
         }
     }
 
@@ -206,9 +218,9 @@ impl Permit {
     }
 }
 
-fn certificate_name<T>(request: &Request<T>) -> Option<Arc<str>> {
-    let CertificateName(name) = request.extensions().get()?;
-    let is_callers = !request.metadata().contains_key(GATEWAY_KEY);
+fn certificate_name(headers: &HeaderMap, extensions: &Extensions) -> Option<Arc<str>> {
+    let CertificateName(name) = extensions.get()?;
+    let is_callers = metadata::find(headers, GATEWAY_KEY).is_none();
     is_callers.then(|| Arc::clone(name))
 }
 

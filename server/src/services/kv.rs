@@ -6,7 +6,7 @@ use futures_util::stream::{self, StreamExt as _};
 use quorate_core::auth::{Identity, Rules, permit_read_txn};
 use quorate_core::boundary::Response as Applied;
 use quorate_core::error::RequestError;
-use quorate_core::mvcc::is_in_order;
+use quorate_core::mvcc::{Listing, is_in_order};
 use quorate_core::request;
 use quorate_net::grpc::compression;
 use quorate_net::grpc::etcdserverpb::kv_server;
@@ -29,6 +29,9 @@ use crate::state::ServerState;
 /// Ranges of more keys are read beside the IO thread if their values may have to be opened.
 const INLINE_OPENED_MAX: i64 = 32;
 
+/// Answers with more keys are not decoded to be encoded again; for fewer that costs less than to send them in pieces.
+const DECODED_KEYS_MAX: i64 = 4;
+
 /// The service.
 #[derive(Clone, Debug)]
 pub(crate) struct Kv {
@@ -44,17 +47,7 @@ impl kv_server::Kv for Kv {
         let _span = Inside::of(&request).begin(request.get_ref());
         let caller = Caller::of(&self.event_loop, &request);
         let is_compressed = is_compressed(&request);
-        match range_in_turn(&caller, request.into_inner(), !is_compressed).await? {
-            Answer::Made(answer, turn) => {
-                let rows = answer.kvs.len();
-                Ok(large::respond(answer, rows, turn))
-            }
-            Answer::Unmade(answer) => {
-                let message = pieces::Message::new(answer, Form::Range)?;
-                let messages = stream::once(ready(Ok(message)));
-                Ok(pieces::respond(pb::RangeResponse::default(), messages))
-            }
-        }
+        range(caller, request.into_inner(), is_compressed).await
     }
 
     type RangeStreamStream = ResponseStream<pb::RangeStreamResponse>;
@@ -89,16 +82,7 @@ impl kv_server::Kv for Kv {
     ) -> Result<Response<pb::PutResponse>, Status> {
         let _span = Inside::of(&request).begin(request.get_ref());
         let caller = Caller::of(&self.event_loop, &request);
-        let put = request.into_inner();
-        quota::check(&caller, request::put_cost_bytes(&put)).await?;
-        request::check_put(&put).map_err(|error| status(&error))?;
-        match propose(&caller, |internal| internal.put = Some(put)).await? {
-            Applied::Put(mut response) => {
-                caller.state().fill(&mut response.header);
-                Ok(Response::new(response))
-            }
-            _ => Err(mismatch()),
-        }
+        put(caller, request.into_inner()).await
     }
 
     async fn delete_range(
@@ -118,9 +102,7 @@ impl kv_server::Kv for Kv {
     ) -> Result<Response<pb::TxnResponse>, Status> {
         let _span = Inside::of(&request).begin(request.get_ref());
         let caller = Caller::of(&self.event_loop, &request);
-        let answer = txn_for(&caller, request.into_inner()).await?;
-        let rows = sum_of_ranges(&answer, |range| range.kvs.len());
-        Ok(large::respond(answer, rows, None))
+        txn(caller, request.into_inner()).await
     }
 
     async fn compact(
@@ -141,12 +123,57 @@ impl kv_server::Kv for Kv {
     }
 }
 
+/// Answers `Range`.
+pub(super) async fn range(
+    caller: Caller,
+    range: pb::RangeRequest,
+    is_compressed: bool,
+) -> Result<Response<pb::RangeResponse>, Status> {
+    match range_in_turn(&caller, &range, !is_compressed).await? {
+        Answer::Made(answer, turn) => {
+            let rows = answer.kvs.len();
+            Ok(large::respond(answer, rows, turn))
+        }
+        Answer::Unmade(answer) => {
+            let message = pieces::Message::new(answer, Form::Range)?;
+            let messages = stream::once(ready(Ok(message)));
+            Ok(pieces::respond(pb::RangeResponse::default(), messages))
+        }
+    }
+}
+
+/// Answers `Put`.
+pub(super) async fn put(
+    caller: Caller,
+    put: pb::PutRequest,
+) -> Result<Response<pb::PutResponse>, Status> {
+    quota::check(&caller, request::put_cost_bytes(&put)).await?;
+    request::check_put(&put).map_err(|error| status(&error))?;
+    match propose(&caller, |internal| internal.put = Some(put)).await? {
+        Applied::Put(mut response) => {
+            caller.state().fill(&mut response.header);
+            Ok(Response::new(response))
+        }
+        _ => Err(mismatch()),
+    }
+}
+
+/// Answers `Txn`.
+pub(super) async fn txn(
+    caller: Caller,
+    txn: pb::TxnRequest,
+) -> Result<Response<pb::TxnResponse>, Status> {
+    let answer = txn_for(&caller, txn).await?;
+    let rows = sum_of_ranges(&answer, |range| range.kvs.len());
+    Ok(large::respond(answer, rows, None))
+}
+
 /// Reads a range in the name of a caller.
 pub(super) async fn range_for(
     caller: &Caller,
     range: pb::RangeRequest,
 ) -> Result<pb::RangeResponse, Status> {
-    match range_in_turn(caller, range, false).await? {
+    match range_in_turn(caller, &range, false).await? {
         Answer::Made(response, _) => Ok(response),
         Answer::Unmade(_) => unreachable!("it was not asked for"),
     }
@@ -156,28 +183,36 @@ pub(super) async fn range_for(
 enum Answer {
     /// With the turn that it took if it was not small: it ends when the answer is encoded.
     Made(pb::RangeResponse, Option<Place>),
-    /// A large one.
+    /// One of many rows, which are copied as they are stored.
     Unmade(Unmade),
 }
 
 /// The same; a large answer may still be to be made.
 async fn range_in_turn(
     caller: &Caller,
-    range: pb::RangeRequest,
+    range: &pb::RangeRequest,
     may_be_unmade: bool,
 ) -> Result<Answer, Status> {
     let state = caller.state();
     if !range.serializable && state.is_learner() {
         return Err(status(&RequestError::NotSupportedForLearner));
     }
-    request::check_range(&range).map_err(|error| status(&error))?;
+    request::check_range(range).map_err(|error| status(&error))?;
     if !range.serializable {
         read_index(caller.event_loop()).await?;
     }
     let may_read =
         |rules: &Rules, who: &Identity| rules.permit_range(who, &range.key, &range.range_end);
     let permit = caller.permit(may_read).await?;
-    let answer = read_range(caller, range, may_be_unmade).await?;
+    let mut answer = match read_at_once(state, range, may_be_unmade)? {
+        Some(answer) => answer,
+        // In a box, so that the future of a get has no room for it.
+        None => Box::pin(read_beside(caller, range.clone(), may_be_unmade)).await?,
+    };
+    state.fill(match &mut answer {
+        Answer::Made(response, _) => &mut response.header,
+        Answer::Unmade(unmade) => &mut unmade.header,
+    });
     permit.check_again(state)?;
     Ok(answer)
 }
@@ -256,42 +291,44 @@ pub(crate) async fn compact_here(event_loop: &EventLoop, revision: i64) -> Resul
     }
 }
 
-/// Reads a range: at once if that takes no longer than a turn, else on another thread. Those go one after the other until
-/// they are encoded, since the values of an answer may be opened for it alone.
-async fn read_range(
+/// Reads a range if that takes no longer than a turn.
+fn read_at_once(
+    state: &ServerState,
+    range: &pb::RangeRequest,
+    may_be_unmade: bool,
+) -> Result<Option<Answer>, Status> {
+    let keys = keys_max(range, state)?;
+    let is_listed = may_be_unmade && keys > DECODED_KEYS_MAX && is_in_order(range);
+    let opens_many = !is_listed && keys > INLINE_OPENED_MAX && state.view.has_packed();
+    if keys > state.limits.inline_range_keys_max || opens_many {
+        return Ok(None);
+    }
+    let answer = match is_listed {
+        true => state.view.list(range).map(unmade),
+        false => state.view.range(range).map(|made| Answer::Made(made, None)),
+    };
+    answer.map(Some).map_err(|error| status(&error))
+}
+
+/// Reads a range on another thread. Those go one after the other until they are encoded, since the values of an answer may
+/// be opened for it alone, or to find their places.
+async fn read_beside(
     caller: &Caller,
     range: pb::RangeRequest,
     may_be_unmade: bool,
 ) -> Result<Answer, Status> {
-    let state = caller.state();
-    let fill = |mut header| {
-        state.fill(&mut header);
-        header
-    };
-    let keys = keys_max(&range, state)?;
-    let inline_max = state.limits.inline_range_keys_max;
-    let has_packed = keys > INLINE_OPENED_MAX && state.view.has_packed();
-    if keys <= inline_max && !has_packed {
-        let mut response = state.view.range(&range).map_err(|error| status(&error))?;
-        response.header = fill(response.header);
-        return Ok(Answer::Made(response, None));
+    let view = caller.state().view.clone();
+    let turn = turn::of_encoding(caller.event_loop()).await;
+    if may_be_unmade {
+        return beside(move || view.list(&range)).await.map(unmade);
     }
-    let view = state.view.clone();
-    if !may_be_unmade {
-        let turn = turn::of_encoding(caller.event_loop()).await;
-        let mut response = beside(move || view.range(&range)).await?;
-        response.header = fill(response.header);
-        return Ok(Answer::Made(response, Some(turn)));
-    }
-    let rows = if keys <= inline_max && is_in_order(&range) {
-        view.list(&range).map_err(|error| status(&error))?
-    } else {
-        // A value may be opened to find its place.
-        let _turn = turn::of_encoding(caller.event_loop()).await;
-        beside(move || view.list(&range)).await?
-    };
-    let header = fill(Some(rows.header()));
-    Ok(Answer::Unmade(Unmade { header, rows }))
+    let response = beside(move || view.range(&range)).await?;
+    Ok(Answer::Made(response, Some(turn)))
+}
+
+fn unmade(rows: Listing) -> Answer {
+    let header = Some(rows.header());
+    Answer::Unmade(Unmade { header, rows })
 }
 
 /// The range does not look at more keys.

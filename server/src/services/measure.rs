@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use http::{HeaderMap, Request, Response};
 use http_body::{Frame, SizeHint};
+use quorate_net::grpc::metadata;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
@@ -46,7 +47,7 @@ impl Call {
                 }
                 MethodType::ServerStream | MethodType::BidiStream => "stream",
             };
-            let version = headers.get("client-api-version");
+            let version = metadata::find(headers, "client-api-version");
             thread.client_request(version.and_then(|version| version.to_str().ok()), kind);
         }
         Self {
@@ -54,6 +55,11 @@ impl Call {
             began: Instant::now(),
             span: spans.and_then(|spans| spans.begin(path, headers)),
         }
+    }
+
+    /// Whether it has a span.
+    pub(super) fn is_traced(&self) -> bool {
+        self.span.is_some()
     }
 
     /// Tells the service where the spans of what it does belong, if the call is traced.
@@ -116,7 +122,7 @@ impl Call {
 }
 
 fn code_in(headers: &HeaderMap) -> Option<i32> {
-    let code = headers.get(Status::GRPC_STATUS)?;
+    let code = metadata::find(headers, "grpc-status")?;
     code.to_str().ok()?.parse().ok()
 }
 

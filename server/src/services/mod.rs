@@ -11,6 +11,7 @@ mod cluster;
 mod concurrency;
 mod downgrade;
 mod forward;
+mod framing;
 mod health;
 mod image;
 mod kv;
@@ -25,18 +26,16 @@ mod propose;
 mod quota;
 mod range_stream;
 mod snapshot;
+mod unary;
 mod watch;
 
 use std::convert::Infallible;
-use std::error::Error;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use http::{Request, Response};
-use http_body::Body as HttpBody;
 use quorate_core::error::RequestError;
-use quorate_net::grpc::compression;
 use quorate_net::grpc::etcdserverpb::auth_server::AuthServer;
 use quorate_net::grpc::etcdserverpb::cluster_server::ClusterServer;
 use quorate_net::grpc::etcdserverpb::kv_server::KvServer;
@@ -46,6 +45,7 @@ use quorate_net::grpc::etcdserverpb::watch_server::WatchServer;
 use quorate_net::grpc::health::health_server::HealthServer;
 use quorate_net::grpc::v3electionpb::election_server::ElectionServer;
 use quorate_net::grpc::v3lockpb::lock_server::LockServer;
+use quorate_net::grpc::{compression, metadata};
 use tonic::body::Body;
 use tonic::codec::CompressionEncoding::Gzip;
 use tonic::{Code, Status};
@@ -130,11 +130,7 @@ impl Services {
     }
 
     /// Begins to answer one gRPC call.
-    pub(crate) fn call<B>(self: &Arc<Self>, mut request: Request<B>) -> Answering
-    where
-        B: HttpBody + Send + 'static,
-        B::Error: Into<Box<dyn Error + Send + Sync>> + Send + 'static,
-    {
+    pub(crate) fn call(self: &Arc<Self>, mut request: Request<Body>) -> Answering {
         let state = self.event_loop.state();
         let rpc = Rpc::at(request.uri().path());
         let call = Call::begin(
@@ -150,30 +146,41 @@ impl Services {
             admission::admit(&self.event_loop, rpc, request.headers())
                 .map_err(|refused| status(&refused))
         });
-        let progress = match admitted {
+        let is_plain =
+            !call.is_traced() && metadata::find(request.headers(), compression::ACCEPTED).is_none();
+        let running = match admitted {
+            Ok(()) if is_plain => self.route_plain(rpc, request),
             Ok(()) => self.route(request),
-            Err(refused) => Progress::Answered(refused.into_http()),
+            Err(refused) => refuse(refused),
         };
         Answering {
             services: Arc::clone(self),
             call,
             told,
-            progress,
+            running,
+        }
+    }
+
+    /// The most frequent calls go past the stubs.
+    fn route_plain(self: &Arc<Self>, rpc: Option<Rpc>, request: Request<Body>) -> Running {
+        let (services, request) = (Arc::clone(self), Box::new(request));
+        let range = |caller, range| kv::range(caller, range, false);
+        match rpc {
+            Some(Rpc::Range) => Box::pin(unary::answer(services, request, range)),
+            Some(Rpc::Put) => Box::pin(unary::answer(services, request, kv::put)),
+            Some(Rpc::Txn) => Box::pin(unary::answer(services, request, kv::txn)),
+            _ => self.route(*request),
         }
     }
 
     /// Each server is cloned for its call alone: that is a counted reference and its limits.
-    fn route<B>(&self, request: Request<B>) -> Progress
-    where
-        B: HttpBody + Send + 'static,
-        B::Error: Into<Box<dyn Error + Send + Sync>> + Send + 'static,
-    {
+    fn route(&self, request: Request<Body>) -> Running {
         let path = request.uri().path();
         let service = path
             .get(1..)
             .and_then(|path| path.split_once('/'))
             .map_or("", |(service, _)| service);
-        Progress::Running(match service {
+        match service {
             "etcdserverpb.KV" => self.kv.clone().call(request),
             "etcdserverpb.Watch" => self.watch.clone().call(request),
             "etcdserverpb.Lease" => self.lease.clone().call(request),
@@ -183,11 +190,8 @@ impl Services {
             "grpc.health.v1.Health" => self.health.clone().call(request),
             "v3lockpb.Lock" => self.lock.clone().call(request),
             "v3electionpb.Election" => self.election.clone().call(request),
-            unknown => {
-                let refused = Status::unimplemented(format!("unknown service {unknown}"));
-                return Progress::Answered(refused.into_http());
-            }
-        })
+            unknown => refuse(Status::unimplemented(format!("unknown service {unknown}"))),
+        }
     }
 }
 
@@ -196,16 +200,14 @@ pub(crate) struct Answering {
     services: Arc<Services>,
     call: Call,
     told: Told,
-    progress: Progress,
+    running: Running,
 }
 
-enum Progress {
-    /// Refused at once.
-    Answered(Response<Body>),
-    /// With its service.
-    Running(Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>),
-    /// The answer was given.
-    Ended,
+/// What makes the answer.
+type Running = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
+
+fn refuse(refused: Status) -> Running {
+    Box::pin(std::future::ready(Ok(refused.into_http())))
 }
 
 impl Future for Answering {
@@ -213,31 +215,15 @@ impl Future for Answering {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let told = self.told;
-        let response = match std::mem::replace(&mut self.progress, Progress::Ended) {
-            Progress::Answered(response) => response,
-            Progress::Running(mut running) => {
-                match told.while_polling(|| running.as_mut().poll(context)) {
-                    Poll::Ready(Ok(mut response)) => {
-                        if let Some(mark) = large::take_mark(&mut response) {
-                            let event_loop = self.services.event_loop.clone();
-                            let encoded = large::encode(event_loop, response, mark);
-                            self.progress = Progress::Running(Box::pin(encoded));
-                            return self.poll(context);
-                        }
-                        let event_loop = &self.services.event_loop;
-                        if let Some(body) = pieces::take_mark(event_loop, &mut response) {
-                            *response.body_mut() = body;
-                        }
-                        response
-                    }
-                    Poll::Pending => {
-                        self.progress = Progress::Running(running);
-                        return Poll::Pending;
-                    }
-                }
-            }
-            Progress::Ended => panic!("polled after it was ready"),
-        };
+        let Ok(mut response) = ready!(told.while_polling(|| self.running.as_mut().poll(context)));
+        if let Some(mark) = large::take_mark(&mut response) {
+            let event_loop = self.services.event_loop.clone();
+            self.running = Box::pin(large::encode(event_loop, response, mark));
+            return self.poll(context);
+        }
+        if let Some(body) = pieces::take_mark(&self.services.event_loop, &mut response) {
+            *response.body_mut() = body;
+        }
         let mut response = told.go_on(response);
         admission::reword_too_large(&mut response);
         let Self { services, call, .. } = &mut *self;

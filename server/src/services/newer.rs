@@ -11,6 +11,7 @@ use bytes::Bytes;
 use http::{HeaderMap, Response};
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use quorate_core::member::version::major_minor;
+use quorate_net::grpc::metadata;
 use tonic::Status;
 use tonic::body::Body;
 
@@ -27,7 +28,7 @@ pub(super) struct Told {
 
 impl Told {
     pub(super) fn of(rpc: Option<Rpc>, headers: &HeaderMap) -> Self {
-        let version = headers.get("client-api-version");
+        let version = metadata::find(headers, "client-api-version");
         let version = version.and_then(|version| major_minor(version.to_str().ok()?));
         Self {
             is_newer: version.is_none_or(|version| version >= (3, 8)),

@@ -1,4 +1,4 @@
-//! Large answers to ranges are made while they are sent, a piece at a time, when the client takes more.
+//! Answers with many rows are made while they are sent, a piece at a time, when the client takes more.
 //!
 //! ```text
 //!   length │ header │ rows ..  │  rows ..  │  rows ..  │ more, count       the length is known before a value is opened
@@ -13,7 +13,7 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use futures_util::stream::{Stream, StreamExt as _};
-use http::{HeaderMap, Response};
+use http::Response;
 use http_body::Frame;
 use prost::Message as _;
 use quorate_core::mvcc::Listing;
@@ -21,6 +21,7 @@ use quorate_proto::etcdserverpb as pb;
 use tonic::Status;
 use tonic::body::Body;
 
+use super::framing::{prefix, trailers};
 use super::leader_watch::ResponseStream;
 use crate::event_loop::EventLoop;
 use crate::event_loop::turn;
@@ -87,14 +88,7 @@ impl Message {
             wrapper.push(TAG_RANGE_RESPONSE);
             prost::encode_length_delimiter(answer_len, &mut wrapper).expect("a buffer grows");
         }
-        let len = wrapper.len() + answer_len;
-        let Ok(len) = u32::try_from(len) else {
-            return Err(Status::resource_exhausted(format!(
-                "quorate: the answer has {len} bytes, and a message of gRPC has 4 GiB at most: set a limit, and read the rest from the last key on"
-            )));
-        };
-        let mut head = vec![0]; // It is not compressed.
-        head.extend_from_slice(&len.to_be_bytes());
+        let mut head = prefix(wrapper.len() + answer_len)?.to_vec();
         head.append(&mut wrapper);
         front.encode(&mut head).expect("a buffer grows");
         let tail = back.encode_to_vec();
@@ -106,7 +100,8 @@ impl Message {
         if self.head.is_empty() && self.rows.is_empty() && self.tail.is_empty() {
             return None;
         }
-        let mut piece = Vec::with_capacity(PIECE_BYTES + LAST_ROW_BYTES);
+        let left = self.head.len() + self.rows.encoded_len() + self.tail.len();
+        let mut piece = Vec::with_capacity(left.min(PIECE_BYTES + LAST_ROW_BYTES));
         piece.append(&mut self.head);
         self.rows.write(&mut piece, PIECE_BYTES);
         if self.rows.is_empty() {
@@ -166,18 +161,6 @@ struct Pieces {
     current: Option<Message>,
 }
 
-impl Pieces {
-    /// Says how the call has ended.
-    fn end(&mut self, status: &Status) -> Frame<Bytes> {
-        self.messages = None;
-        let mut trailers = HeaderMap::new();
-        status
-            .add_header(&mut trailers)
-            .expect("a status is made of what headers may hold");
-        Frame::trailers(trailers)
-    }
-}
-
 impl http_body::Body for Pieces {
     type Data = Bytes;
     type Error = Status;
@@ -203,8 +186,11 @@ impl http_body::Body for Pieces {
             };
             match ready!(messages.poll_next_unpin(context)) {
                 Some(Ok(message)) => this.current = Some(message),
-                Some(Err(status)) => return Poll::Ready(Some(Ok(this.end(&status)))),
-                None => return Poll::Ready(Some(Ok(this.end(&Status::ok(""))))),
+                end => {
+                    this.messages = None;
+                    let failure = end.and_then(Result::err);
+                    return Poll::Ready(Some(Ok(trailers(failure.as_ref()))));
+                }
             }
         }
     }

@@ -1,6 +1,7 @@
 //! The way of a request into the log and of a read past it.
 
 use bytes::Bytes;
+use prost::Message as _;
 use quorate_core::apply::entry;
 use quorate_core::auth::Identity;
 use quorate_core::boundary::{Request, Response};
@@ -72,7 +73,10 @@ fn encode(
     };
     fill(&mut internal);
     let is_put = internal.put.is_some();
-    let entry = Bytes::from(encode_entry(internal));
+    let entry = Bytes::from(match is_put {
+        true => internal.encode_to_vec(),
+        false => encode_entry(internal),
+    });
     if entry.len() > state.limits.request_bytes_max {
         return Err(status(&RequestError::RequestTooLarge));
     }

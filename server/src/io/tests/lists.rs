@@ -31,7 +31,7 @@ fn store() -> Store {
     store
 }
 
-fn ranges() -> [pb::RangeRequest; 4] {
+fn ranges() -> [pb::RangeRequest; 5] {
     let all = pb::RangeRequest {
         key: "k".into(),
         range_end: "l".into(),
@@ -42,6 +42,10 @@ fn ranges() -> [pb::RangeRequest; 4] {
         all.clone(),
         pb::RangeRequest {
             limit: 700,
+            ..all.clone()
+        },
+        pb::RangeRequest {
+            limit: 5,
             ..all.clone()
         },
         pb::RangeRequest {
@@ -82,7 +86,7 @@ async fn a_stream_has_all_of_a_range_and_ends_well() {
     let echo = Echo::with_state(1, state_of(store.view(), Limits::default()));
     let plain = echo.client().await.max_decoding_message_size(usize::MAX);
     let compressed = plain.clone().send_compressed(Gzip).accept_compressed(Gzip);
-    for range in &ranges()[..3] {
+    for range in &ranges()[..4] {
         let wanted = store.view().range(range).expect("it is legal");
         for mut client in [plain.clone(), compressed.clone()] {
             let stream = client.range_stream(range.clone()).await;

@@ -1,0 +1,29 @@
+//! What stands before and after the messages of an answer that is not written by the stubs.
+
+use bytes::Bytes;
+use http::{HeaderMap, HeaderValue};
+use http_body::Frame;
+use quorate_net::grpc::messages::FRAME_HEADER_BYTES;
+use tonic::Status;
+
+/// Announces a message that is not compressed. Refused if it is longer than one can be.
+pub(super) fn prefix(len: usize) -> Result<[u8; FRAME_HEADER_BYTES], Status> {
+    let Ok([a, b, c, d]) = u32::try_from(len).map(u32::to_be_bytes) else {
+        return Err(Status::resource_exhausted(format!(
+            "quorate: the answer has {len} bytes, and a message of gRPC has 4 GiB at most: set a limit, and read the rest from the last key on"
+        )));
+    };
+    Ok([0, a, b, c, d])
+}
+
+/// Says how a call has ended.
+pub(super) fn trailers(failure: Option<&Status>) -> Frame<Bytes> {
+    let mut trailers = HeaderMap::with_capacity(1);
+    match failure {
+        None => _ = trailers.insert(Status::GRPC_STATUS, HeaderValue::from_static("0")),
+        Some(status) => status
+            .add_header(&mut trailers)
+            .expect("a status is made of what headers may hold"),
+    }
+    Frame::trailers(trailers)
+}
