@@ -126,7 +126,7 @@ fn inspect(case: &Case, steps: &[u64]) -> Vec<Inspected> {
                     step,
                     event: world.events().min(event),
                     occasion,
-                    damaged: world.inspect(),
+                    damaged: damaged(world),
                 });
             }
             (step, event, occasion) = (step + 1, world.events() + 1, world.occasion());
@@ -134,6 +134,15 @@ fn inspect(case: &Case, steps: &[u64]) -> Vec<Inspected> {
         })
     });
     inspected
+}
+
+/// The members that hold something wrong, and what.
+fn damaged(world: &mut World) -> Vec<(MemberId, Failure)> {
+    let damaged = world.members().into_iter().filter_map(|member| {
+        let damage = failure_of(|| world.inspect(member).err())?;
+        Some((member, damage))
+    });
+    damaged.collect()
 }
 
 fn with_world<T>(case: &Case, run: impl FnOnce(&mut World) -> T) -> T {
@@ -161,7 +170,7 @@ mod tests {
             let violation = world.run_while(|world| {
                 steps += 1;
                 if steps.is_multiple_of(499) {
-                    assert_eq!(world.inspect(), [], "seed {seed}, step {steps}");
+                    assert_eq!(damaged(world), [], "seed {seed}, step {steps}");
                 }
                 world.events() < 20_000
             });

@@ -11,7 +11,6 @@ use quorate_core::types::MemberId;
 use super::machine::LogStage;
 use super::{Doing, Event, World};
 use crate::check::{Facts, Violation, durability, snapshot, state};
-use crate::run::{Failure, failure_of};
 
 /// What a step of a run was, as far as that tells which code has run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,17 +78,8 @@ impl World {
         }
     }
 
-    /// The members that hold something wrong, and what.
-    pub(crate) fn inspect(&mut self) -> Vec<(MemberId, Failure)> {
-        let damaged = self.members().into_iter().filter_map(|member| {
-            let damage = failure_of(|| self.inspect_member(member).err())?;
-            Some((member, damage))
-        });
-        damaged.collect()
-    }
-
     /// From the disk upwards: what is wrong there explains what is wrong in memory.
-    fn inspect_member(&mut self, member: MemberId) -> Result<(), Violation> {
+    pub(crate) fn inspect(&mut self, member: MemberId) -> Result<(), Violation> {
         self.inspect_log(member)?;
         if self.corruption.is_anybody() {
             return Ok(());

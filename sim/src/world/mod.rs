@@ -496,7 +496,7 @@ impl World {
     }
 
     /// All members, without those that are gone for good.
-    fn members(&self) -> Vec<MemberId> {
+    pub(crate) fn members(&self) -> Vec<MemberId> {
         let is_there = |(_, machine): &(&MemberId, &Machine)| !machine.is_lost;
         let there = self.machines.iter().filter(is_there);
         there.map(|(member, _)| *member).collect()
