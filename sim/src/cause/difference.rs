@@ -67,6 +67,20 @@ pub(super) fn line(record: &Record, number: u64) -> Option<String> {
 }
 
 impl Difference {
+    /// Where to look in both runs: at the first states that differ, or else where they part.
+    pub fn moments(&self) -> (Moment, Moment) {
+        let states = self
+            .state
+            .as_ref()
+            .and_then(|it| Some((it.moment, it.passes.as_ref()?.0)));
+        states.unwrap_or_else(|| {
+            (
+                self.fails.at_number(self.event),
+                self.passes.at_number(self.event),
+            )
+        })
+    }
+
     /// The last events that both have, what follows in the run that fails, and what in the other one.
     pub fn side_by_side(&self) -> [Vec<String>; 3] {
         let before = self.event.saturating_sub(LINES).max(1)..self.event;

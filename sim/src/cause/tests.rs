@@ -95,4 +95,11 @@ fn two_runs_are_told_apart_where_they_part() {
         fails[0].contains("crash") && fails[0].contains("m2"),
         "{fails:?}"
     );
+    let stateless = Difference {
+        state: None,
+        ..difference
+    };
+    let (here, there) = stateless.moments();
+    assert_eq!(stateless.fails.events[here].number, stateless.event);
+    assert!(stateless.passes.events[there].number >= stateless.event);
 }

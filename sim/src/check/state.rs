@@ -72,8 +72,8 @@ pub fn check_history(
         let found = place.ok().map(|place| &rows[place]);
         let holds = found.is_some_and(|row| is_row_of(row, change));
         facts.expect("state.content", holds, || match found {
-            None => format!("{member:?} has lost a row that no compaction may take: {change:?}, compacted to {compacted}"),
-            Some(row) => format!("{member:?} has another row than the log makes: {row:?}, expected {change:?}"),
+            None => format!("{member:?} has lost a row that no compaction may take: {change}, compacted to {compacted}"),
+            Some(row) => format!("{member:?} has another row than the log makes: {row:?}, expected {change}"),
         })?;
     }
     let unindexed = view.first_unindexed();

@@ -95,7 +95,8 @@ impl Follow {
         let wrong = between.find(|change| self.wants(change) && !is_gone(ledger, change));
         facts.expect("watch.delivery", self.next == 0 || wrong.is_none(), || {
             let how = if cursor < self.next { GOES_BACK } else { SKIPS };
-            format!("{how}: {self:?} goes on at revision {cursor}, between them is {wrong:?}")
+            let wrong = wrong.expect("it does not hold");
+            format!("{how}: {self:?} goes on at revision {cursor}, between them is {wrong}")
         })
     }
 

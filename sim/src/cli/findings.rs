@@ -216,10 +216,7 @@ fn findings(cause: &Cause, scenario: String) -> Findings<'_> {
         other: other.map(|(nearest, difference)| page::Other {
             change: nearest.change.clone(),
             record: &difference.passes,
-            differs: difference.state.as_ref().and_then(|state| {
-                let (there, _) = state.passes.as_ref()?;
-                Some((state.moment, *there))
-            }),
+            differs: Some(difference.moments()),
             first_difference: difference.sentence(),
         }),
     }

@@ -36,6 +36,14 @@ pub struct Change {
     pub before: Option<KeyValue>,
 }
 
+impl std::fmt::Display for Change {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let what = if self.deleted { "deletion" } else { "put" };
+        let (key, revision) = (self.kv.key.escape_ascii(), self.kv.mod_revision);
+        write!(f, "the {what} of {key} at revision {revision}")
+    }
+}
+
 /// The state that the log builds.
 #[derive(Clone, Debug)]
 pub struct Model {
