@@ -31,7 +31,7 @@ pub(super) struct Run {
     /// Do not make failing runs small, and do not look for their causes.
     #[arg(long)]
     no_shrink: bool,
-    /// Look into failures for as long as one core takes to simulate this time's worth of events, about: what is found is the
+    /// Once failures are grouped, look into them for as long as one core takes to simulate this time's worth of events, about: what is found is the
     /// same on every machine. Ctrl-C ends it with what was found so far.
     #[arg(long, value_name = "D", value_parser = parse_duration, default_value = "90s")]
     shrink_limit: Duration,
