@@ -59,6 +59,8 @@ fn a_planted_bug_leaves_a_small_scenario_that_fails_until_it_is_mended() {
 }
 
 fn hunts(bugs: &[&str]) -> Vec<Hunt> {
+    // Where `scenarios/` is. No test here needs another place.
+    std::env::set_current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/..")).expect("the workspace");
     let hunts = bugs.iter().map(|id| Hunt::new(find(id).expect("a bug")));
     hunts.collect::<Result<_, _>>().expect("good scenarios")
 }
@@ -119,6 +121,47 @@ fn damage_is_traced_back_to_the_step_that_did_it() {
         assert_eq!(origin.occasion, occasion);
         assert_eq!(Origin::find(&case), None, "it holds without the bug");
     }
+}
+
+#[test]
+fn inspections_see_damage_in_logs_rows_indexes_and_watches() {
+    catch_panics();
+    for (bug, occasion, damage) in [
+        (
+            "B18",
+            Occasion::Start,
+            "has read an entry that nobody wrote",
+        ),
+        ("B28", Occasion::Turn, "has another row than the log makes"),
+        ("B30", Occasion::Turn, "a watch goes back"),
+        ("B32", Occasion::Turn, "has lost a row"),
+        ("B33", Occasion::Start, "its index does not know"),
+        ("B35", Occasion::Turn, "a watch begins too early"),
+    ] {
+        let hunt = hunts(&[bug]).remove(0);
+        let origins = (0..500).filter_map(|seed| hunt.with_bug(|| Origin::find(&hunt.case(seed))));
+        // A bug may do other damage as well.
+        let is_it = |it: &Origin| it.is_latent && it.damage.message.contains(damage);
+        let origin = origins.take(5).find(is_it).expect(bug);
+        assert_eq!(origin.occasion, occasion, "{bug}");
+    }
+}
+
+#[test]
+fn a_cause_that_cannot_be_written_says_so() {
+    let run = std::process::Command::new(env!("CARGO_BIN_EXE_quorate-sim"))
+        .args(["run", "--museum", "B06", "--seed", "0", "--json"])
+        .args(["--shrink-limit", "1s", "--out"])
+        .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/Cargo.toml/no-folder"))
+        .output()
+        .expect("the simulator");
+    assert_eq!(run.status.code(), Some(1), "{run:?}");
+    let text = String::from_utf8(run.stdout).expect("text");
+    let last = text.lines().last().expect("a line");
+    let group: serde_json::Value = serde_json::from_str(last).expect(last);
+    let why = group["unexplained"].as_str().expect(last);
+    assert!(why.starts_with("cannot write into "), "{why}");
+    assert_eq!(group["failures"][0]["seed"], 0);
 }
 
 #[test]

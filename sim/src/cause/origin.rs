@@ -47,14 +47,9 @@ impl Origin {
     /// `None` if the run holds.
     pub fn find(case: &Case) -> Option<Self> {
         let (mut steps, mut occasion) = (0_u64, Occasion::Other);
-        let (failure, event) = with_world(case, |world| {
-            let failure = failure_of(|| {
-                world.run_while(|world| {
-                    (steps, occasion) = (steps + 1, world.occasion());
-                    true
-                })
-            });
-            (failure, world.events())
+        let (failure, event) = run_while(case, |world| {
+            (steps, occasion) = (steps + 1, world.occasion());
+            true
         });
         let own = Self {
             event,
@@ -62,7 +57,8 @@ impl Origin {
             damage: failure?,
             is_latent: false,
         };
-        Some(latent(case, steps - 1).unwrap_or(own))
+        let latent = steps.checked_sub(1).and_then(|step| latent(case, step));
+        Some(latent.unwrap_or(own))
     }
 
     /// When, and what was wrong then, with the names of the run's record.
@@ -119,19 +115,17 @@ fn latent(case: &Case, step: u64) -> Option<Origin> {
 fn inspect(case: &Case, steps: &[u64]) -> Vec<Inspected> {
     let mut inspected = Vec::new();
     let (mut step, mut event, mut occasion) = (0, 0, Occasion::Other);
-    with_world(case, |world| {
-        world.run_while(|world| {
-            if steps[inspected.len()] == step {
-                inspected.push(Inspected {
-                    step,
-                    event: world.events().min(event),
-                    occasion,
-                    damaged: damaged(world),
-                });
-            }
-            (step, event, occasion) = (step + 1, world.events() + 1, world.occasion());
-            inspected.len() < steps.len()
-        })
+    run_while(case, |world| {
+        if steps[inspected.len()] == step {
+            inspected.push(Inspected {
+                step,
+                event: world.events().min(event),
+                occasion,
+                damaged: damaged(world),
+            });
+        }
+        (step, event, occasion) = (step + 1, world.events() + 1, world.occasion());
+        inspected.len() < steps.len()
     });
     inspected
 }
@@ -145,14 +139,19 @@ fn damaged(world: &mut World) -> Vec<(MemberId, Failure)> {
     damaged.collect()
 }
 
-fn with_world<T>(case: &Case, run: impl FnOnce(&mut World) -> T) -> T {
-    decisions::with_chance(case.chance, || {
-        let world = World::new(case.seed, case.options.clone(), false);
-        let mut world = world.with_policies(case.policies);
-        let done = run(&mut world);
-        effort::on_run(world.events());
-        done
-    })
+/// Makes the run for as long as that is wanted. What it failed with, and its events.
+fn run_while(case: &Case, goes_on: impl FnMut(&mut World) -> bool) -> (Option<Failure>, u64) {
+    let mut world = None;
+    let run = || {
+        let new = World::new(case.seed, case.options.clone(), false);
+        world
+            .insert(new.with_policies(case.policies))
+            .run_while(goes_on)
+    };
+    let failure = decisions::with_chance(case.chance, || failure_of(run));
+    let events = world.map_or(0, |world| world.events());
+    effort::on_run(events);
+    (failure, events)
 }
 
 #[cfg(test)]
@@ -160,6 +159,14 @@ mod tests {
     use super::*;
     use crate::options::Options;
     use crate::run::run_at_most;
+
+    #[test]
+    fn a_world_that_cannot_be_made_is_its_own_origin() {
+        let mut options = Options::draw(0);
+        options.tick = std::time::Duration::MAX;
+        let origin = Origin::find(&Case::new(0, options)).expect("its timers overflow");
+        assert_eq!((origin.event, &*origin.damage.checker), (0, "panic"));
+    }
 
     #[test]
     fn inspections_find_nothing_in_sound_runs_and_change_nothing() {

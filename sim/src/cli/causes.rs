@@ -6,7 +6,7 @@ use std::time::Duration;
 use quorate_sim::cause::{Cause, Group, Origin, group};
 use quorate_sim::effort;
 use quorate_sim::shrink::{Failing, map};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::arguments::cores;
 use super::{findings, say, stop};
@@ -24,6 +24,9 @@ struct Explained {
     /// The smallest run as a scenario.
     file: PathBuf,
 }
+
+/// That, or why nothing was.
+type Explanation = Result<Explained, String>;
 
 /// Groups the failures of these seeds, leaves the cause of each group in the folder of its first seed, and tells of them. No
 /// further group is looked into after so many events.
@@ -43,9 +46,7 @@ pub(super) fn find(failures: &[(&Subject, u64)], out: &Path, events_max: u64, is
         return print(&groups, failures);
     }
     for (group, explained) in &groups {
-        if let Some(explained) = explained {
-            say(to_json(group, explained, failures));
-        }
+        say(to_json(group, explained, failures));
     }
 }
 
@@ -68,32 +69,37 @@ fn origins(failures: &[(&Subject, u64)]) -> Vec<(usize, Origin)> {
 }
 
 /// Makes a run small, and writes its scenario, test, report and page.
-fn explain((subject, seed): (&Subject, u64), out: &Path, events_max: u64) -> Option<Explained> {
-    if events_max == 0 || stop::is_wanted() {
-        return None;
+fn explain((subject, seed): (&Subject, u64), out: &Path, events_max: u64) -> Explanation {
+    if stop::is_wanted() {
+        return Err("interrupted".to_owned());
+    }
+    if events_max == 0 {
+        return Err("--shrink-limit gives more time".to_owned());
     }
     eprintln!("looking into {} seed {seed}", subject.name());
-    let smallest = findings::shrink(findings::failing(subject, seed)?, cores(), events_max);
+    let failing =
+        findings::failing(subject, seed).ok_or("it does not fail so when written as a scenario")?;
+    let smallest = findings::shrink(failing, cores(), events_max);
     let folder = findings::folder(out, subject, seed);
-    let complain = |error| eprintln!("cannot write into {}: {error}", folder.display());
+    let unwritten = |error| format!("cannot write into {}: {error}", folder.display());
     if stop::is_wanted() {
-        let file = findings::leave_smallest(&folder, &smallest)
-            .map_err(complain)
-            .ok()?;
-        eprintln!("the smallest run so far: {}", file.display());
-        return None;
+        let file = findings::leave_smallest(&folder, &smallest).map_err(unwritten)?;
+        return Err(format!(
+            "interrupted; the smallest run so far: {}",
+            file.display()
+        ));
     }
     let cause = Cause::find(&smallest, cores());
     let faults = subject.concrete(seed).options.plan.len();
     let file = findings::leave_cause(&folder, &smallest, &cause, faults, &subject.repro(seed));
-    Some(Explained {
-        file: file.map_err(complain).ok()?,
+    Ok(Explained {
+        file: file.map_err(unwritten)?,
         smallest,
         cause,
     })
 }
 
-fn print(groups: &[(&Group, Option<Explained>)], failures: &[(&Subject, u64)]) {
+fn print(groups: &[(&Group, Explanation)], failures: &[(&Subject, u64)]) {
     let Some((largest, _)) = groups.first() else {
         return;
     };
@@ -104,7 +110,7 @@ fn print(groups: &[(&Group, Option<Explained>)], failures: &[(&Subject, u64)]) {
     for (group, explained) in groups {
         let (subject, seed) = failures[group.failures[0]];
         let (events, more) = match explained {
-            Some(it) => (
+            Ok(it) => (
                 it.smallest.events,
                 format!(
                     "{}; see {}",
@@ -112,12 +118,9 @@ fn print(groups: &[(&Group, Option<Explained>)], failures: &[(&Subject, u64)]) {
                     it.file.display()
                 ),
             ),
-            None => (
+            Err(why) => (
                 group.origin.event,
-                format!(
-                    "not looked into ({} seed {seed}): --shrink-limit gives more time",
-                    subject.name()
-                ),
+                format!("not known ({} seed {seed}): {why}", subject.name()),
             ),
         };
         let (property, seeds) = (&group.origin.damage.checker, group.failures.len());
@@ -125,7 +128,7 @@ fn print(groups: &[(&Group, Option<Explained>)], failures: &[(&Subject, u64)]) {
             "{property:<28} {seeds:>6} {events:>8}  {more}"
         ));
     }
-    let mut explained = groups.iter().filter_map(|(_, it)| it.as_ref());
+    let mut explained = groups.iter().filter_map(|(_, it)| it.as_ref().ok());
     for it in explained.clone() {
         let page = it.file.with_file_name(findings::PAGE);
         say(format_args!("what happened, as a page: {}", page.display()));
@@ -149,30 +152,41 @@ pub(super) fn in_words(kinds: &[&str]) -> String {
     }
 }
 
-fn to_json(group: &Group, explained: &Explained, failures: &[(&Subject, u64)]) -> String {
+fn to_json(group: &Group, explanation: &Explanation, failures: &[(&Subject, u64)]) -> Value {
+    let seeds = group.failures.iter().map(|number| {
+        let (subject, seed) = failures[*number];
+        json!({"scenario": subject.scenario().map(|it| &it.name), "seed": seed})
+    });
+    let seeds: Vec<_> = seeds.collect();
+    let explained = match explanation {
+        Ok(explained) => explained,
+        Err(why) => {
+            let origin = origin_to_json(&group.origin);
+            return json!({"unexplained": why, "origin": origin, "failures": seeds});
+        }
+    };
     let Explained {
         smallest,
         cause,
         file,
     } = explained;
-    let seeds = group.failures.iter().map(|number| {
-        let (subject, seed) = failures[*number];
-        json!({"scenario": subject.scenario().map(|it| &it.name), "seed": seed})
-    });
     json!({
         "cause": smallest.failure.checker,
         "way": smallest.failure.way(),
-        "origin": {
-            "event": cause.origin.event,
-            "property": cause.origin.damage.checker,
-            "message": cause.origin.damage.message,
-        },
+        "origin": origin_to_json(&cause.origin),
         "needs": cause.needed(),
         "first_difference": cause.difference.as_ref().map(|it| it.sentence()),
-        "failures": seeds.collect::<Vec<_>>(),
+        "failures": seeds,
         "events": smallest.events,
         "smallest": file.display().to_string(),
         "repro": explained.repro(),
     })
-    .to_string()
+}
+
+fn origin_to_json(origin: &Origin) -> Value {
+    json!({
+        "event": origin.event,
+        "property": origin.damage.checker,
+        "message": origin.damage.message,
+    })
 }
