@@ -1,35 +1,69 @@
 #!/usr/bin/env bash
 # The longer checks, each also runnable by itself. Needs Rust's toolchain only; what else is missing is installed here.
+#
+# Checks of real processes mostly wait, and simulations only compute, with results that no clock changes. So the simulations
+# run at the same time, on what the others leave of the processors. `lints`, `processes` or `simulations` runs one part alone.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
+target=${CARGO_TARGET_DIR:-target}
+# Members run as the tests were built: optimizing them takes longer than it saves.
+export QUORATE_BIN=$target/debug
+
 step() {
-    echo
-    echo "== $1"
-    shift
-    local began=$SECONDS
-    "$@"
-    echo "== done in $((SECONDS - began)) s, $(df -Ph . | awk 'NR == 2 { print $4 }') free on the disk"
+    local TIMEFORMAT="== $1: %0R s, of processors %0U s + %0S s"
+    printf '\n== %s\n' "$1"
+    time "${@:2}"
 }
 
-step "formatting" cargo fmt --all -- --check
-step "lints of shell scripts" ci/scripts.sh
-step "lints, and the purity fence of core" cargo clippy --workspace --all-targets -- -D warnings
-step "the console in a browser" ci/console.sh
-step "the page of a simulated run in a browser" ci/page.sh
-step "licences, advisories, sources" ci/deny.sh
-# Members run as the tests were built: optimizing them takes longer than it saves. The simulator runs long enough for it, but
-# not for linking it as one program.
-export QUORATE_BIN=${CARGO_TARGET_DIR:-target}/debug
-export CARGO_PROFILE_RELEASE_LTO=off CARGO_PROFILE_RELEASE_CODEGEN_UNITS=16 CARGO_PROFILE_RELEASE_DEBUG=false
-step "simulation, fresh seeds" ci/simulate.sh
-step "simulation of the shell" ci/shell.sh
-step "kill -9 of real processes" ci/kill.sh
-step "the life of a cluster of real processes" ci/lifecycle.sh
-step "scenarios on real processes" ci/real.sh
-step "backups on S3 and on a full disk" ci/backup.sh
-step "files of a release" ci/release.sh --binaries "$QUORATE_BIN"
-step "their installation, use, replacement and removal" ci/packages.sh "${CARGO_TARGET_DIR:-target}/release-files"
-step "histories for Porcupine" ci/porcupine.sh
-step "Kubernetes' tests of its storage" ci/kubernetes.sh storage
-step "known bugs, planted" ci/museum.sh
+lints() {
+    step "formatting" cargo fmt --all -- --check
+    step "lints of shell scripts" ci/scripts.sh
+    step "lints, and the purity fence of core" cargo clippy --workspace --all-targets --features quorate-sim/museum -- -D warnings
+    step "lints of core and simulator without planted bugs" cargo clippy --workspace --bin quorate-sim --test museum -- -D warnings
+    step "licences, advisories, sources" ci/deny.sh
+}
+
+processes() {
+    step "the console in a browser" ci/console.sh
+    step "the page of a simulated run in a browser" ci/page.sh
+    step "kill -9 of real processes" ci/kill.sh
+    step "the life of a cluster of real processes" ci/lifecycle.sh
+    step "scenarios on real processes" ci/real.sh
+    step "backups on S3 and on a full disk" ci/backup.sh
+    step "files of a release" ci/release.sh --binaries "$QUORATE_BIN"
+    step "their installation, use, replacement and removal" ci/packages.sh "$target/release-files"
+    step "histories for Porcupine" ci/porcupine.sh
+    step "Kubernetes' tests of its storage" ci/kubernetes.sh storage
+}
+
+simulations() {
+    # The simulator runs long enough to be optimized, but not to be linked as one program, nor to be built twice.
+    export CARGO_PROFILE_RELEASE_LTO=off CARGO_PROFILE_RELEASE_CODEGEN_UNITS=16 CARGO_PROFILE_RELEASE_DEBUG=false
+    step "known bugs, planted" ci/museum.sh
+    SIM=$target/release/quorate-sim step "simulation" ci/simulate.sh
+    step "simulation of the shell" ci/shell.sh
+}
+
+all() {
+    lints
+    log=$(mktemp)
+    # In a process group of its own, which ends with this script.
+    set -m
+    chrt --idle 0 ci/all.sh simulations >"$log" 2>&1 </dev/null &
+    set +m
+    simulating=$!
+    trap 'kill -- "-$simulating" 2>/dev/null || true; rm -f "$log"' EXIT
+    processes
+    tail --lines=+1 --follow --pid="$simulating" "$log"
+    wait "$simulating"
+    printf '\n== all passed in %d s\n' "$SECONDS"
+}
+
+case ${1:-all} in
+    all | lints | processes | simulations) "${1:-all}" ;;
+    *)
+        echo "usage: ci/all.sh [lints|processes|simulations]" >&2
+        exit 2
+        ;;
+esac

@@ -5,6 +5,7 @@
 # directory of built binaries.
 set -euo pipefail
 cd "$(dirname "$0")/.."
+source ci/tools.sh
 
 target=${CARGO_TARGET_DIR:-$PWD/target}
 binaries=${QUORATE_BIN:-$target/debug}
@@ -67,7 +68,7 @@ if ! command -v go >/dev/null; then
     exit
 fi
 if [ ! -x "$target/tools/versitygw" ]; then
-    GOBIN=$target/tools go install github.com/versity/versitygw/cmd/versitygw@v1.8.0 || {
+    GOBIN=$target/tools go_compile install github.com/versity/versitygw/cmd/versitygw@v1.8.0 || {
         echo "skipped: S3, whose server cannot be had here"
         exit
     }

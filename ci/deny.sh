@@ -3,11 +3,8 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-if ! command -v cargo-deny >/dev/null; then
-    # For one look at some hundred crates it need not be fast.
-    CARGO_PROFILE_RELEASE_LTO=off CARGO_PROFILE_RELEASE_OPT_LEVEL=1 CARGO_PROFILE_RELEASE_CODEGEN_UNITS=16 \
-        cargo install --locked --quiet cargo-deny
-fi
+source ci/tools.sh
+cargo_tool cargo-deny
 # The advisory database lives on a host that not every machine may reach; licences and sources need no network.
 cargo deny --all-features check bans licenses sources
 cargo deny --all-features check advisories || {

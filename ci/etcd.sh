@@ -2,6 +2,7 @@
 # Prints where etcd of a version is, such as 3.6.17; builds it first from its Go modules unless that is done. Needs Go.
 set -euo pipefail
 cd "$(dirname "$0")/.."
+source ci/tools.sh
 
 version=${1:?a version of etcd}
 folder=$(realpath -m "${CARGO_TARGET_DIR:-target}/etcd/$version")
@@ -14,7 +15,7 @@ if [ ! -x "$folder/etcd" ]; then
     {
         go mod init etcd-of-some-version
         go get "go.etcd.io/etcd/server/v3@v$version"
-        go build -o etcd.new go.etcd.io/etcd/server/v3
+        go_compile build -o etcd.new go.etcd.io/etcd/server/v3
     } >build.log 2>&1 || {
         tail -20 build.log >&2
         exit 1

@@ -5,6 +5,7 @@
 # then goes through the latter too. LOGS names a folder that keeps all logs. QUORATE_BIN names a directory of built binaries.
 set -euo pipefail
 cd "$(dirname "$0")/.."
+source ci/tools.sh
 
 if ! command -v go >/dev/null; then
     echo "skipped: there is no Go"
@@ -21,7 +22,7 @@ cd ci/kubernetes
 
 lint() {
     test -z "$(gofmt -l .)"
-    go vet .
+    go_compile vet .
 }
 
 # Prints package, test and result of each test from the output of `go test -v`.
@@ -49,10 +50,10 @@ storage() {
     cp server.go "$work/quorate/pkg/storage/etcd3/testserver/test_server.go"
     local packages=(./pkg/storage/etcd3/... ./pkg/storage/cacher/... ./pkg/storage/storagebackend/...)
     # Both at once would compile the same thousand packages twice.
-    (cd "$work/etcd" && go test -trimpath -vet=off -run '^$' "${packages[@]}" >/dev/null) || unavailable
+    (cd "$work/etcd" && go_compile test -vet=off -run '^$' "${packages[@]}" >/dev/null) || unavailable
     lint
     for server in etcd quorate; do
-        (cd "$work/$server" && STORAGE_SERVER=$quorate go test -trimpath -vet=off -count=1 -v "${packages[@]}") >"$LOGS/storage-$server.log" 2>&1 &
+        (cd "$work/$server" && STORAGE_SERVER=$quorate go test -vet=off -count=1 -v "${packages[@]}") >"$LOGS/storage-$server.log" 2>&1 &
     done
     wait
     for server in etcd quorate; do
@@ -68,14 +69,14 @@ storage() {
     while read -r package name; do
         [ -n "$name" ] || continue
         echo "again: $name"
-        (cd "$work/quorate" && STORAGE_SERVER=$quorate go test -trimpath -vet=off -count=1 -run "^$name\$" "$package")
+        (cd "$work/quorate" && STORAGE_SERVER=$quorate go test -vet=off -count=1 -run "^$name\$" "$package")
     done <<<"$failed"
 }
 
 objects() {
     lint
     local server
-    go build -trimpath -ldflags "-s -w" -o "$work/kube-apiserver" k8s.io/kubernetes/cmd/kube-apiserver
+    go_compile build -ldflags "-s -w" -o "$work/kube-apiserver" k8s.io/kubernetes/cmd/kube-apiserver
     for server in "$quorate" ${ETCD:+"$ETCD"}; do
         echo "on $server"
         mkdir -p "$LOGS/$(basename "$server")"

@@ -4,6 +4,5 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-cargo clippy --package quorate-core --package quorate-sim --features quorate-sim/museum --all-targets -- -D warnings
 cargo test --release --quiet --package quorate-sim --features museum --test shrink
 cargo run --release --quiet --package quorate-sim --features museum -- museum --trails "${TRAILS:-1}" --jobs "${JOBS:-$(nproc)}"

@@ -3,6 +3,7 @@
 # the output says so. QUORATE_BIN names a directory of built binaries.
 set -euo pipefail
 cd "$(dirname "$0")/.."
+source ci/tools.sh
 
 if ! command -v go >/dev/null; then
     echo "skipped: there is no Go"

@@ -7,6 +7,7 @@
 # Needs Debian's tools for packages (dpkg); installs cargo-deb, cargo-auditable and cargo-cyclonedx where they are missing.
 set -euo pipefail
 cd "$(dirname "$0")/.."
+source ci/tools.sh
 
 output=
 binaries=
@@ -37,15 +38,12 @@ case $(uname -m) in
         ;;
 esac
 
-# A tool of cargo's, which need not be fast.
-tool() {
-    command -v "$1" >/dev/null ||
-        CARGO_PROFILE_RELEASE_LTO=off CARGO_PROFILE_RELEASE_OPT_LEVEL=1 CARGO_PROFILE_RELEASE_CODEGEN_UNITS=16 \
-            cargo install --locked --quiet "$1"
-}
-
 release() {
-    cargo run --quiet --package quorate-release -- "$@"
+    if [ -n "$binaries" ] && [ -x "$binaries/quorate-release" ]; then
+        "$binaries/quorate-release" "$@"
+    else
+        cargo run --quiet --package quorate-release -- "$@"
+    fi
 }
 
 # The programs of a folder without what only debuggers read: names of functions stay, for profiles and panics.
@@ -75,8 +73,8 @@ if [ -n "$binaries" ]; then
     strip_into "$binaries" "$stage"
     static=$stage
 else
-    tool cargo-auditable
-    tool cargo-cyclonedx
+    cargo_tool cargo-auditable
+    cargo_tool cargo-cyclonedx
     export QUORATE_GIT_SHA=${revision:0:9}
     host=$(rustc -vV | sed -n 's/^host: //p')
     build=(cargo auditable build --release --locked "${programs[@]/#/--bin=}")
@@ -123,7 +121,7 @@ release image --binaries "$static" --output "$output/quorate-v$version-image-$ar
     --version "$version" --revision "$revision" --created "$SOURCE_DATE_EPOCH"
 
 echo "== Debian packages"
-tool cargo-deb
+cargo_tool cargo-deb
 for variant in "" --variant=etcd; do
     CARGO_TARGET_DIR=$work/target cargo deb --quiet --package quorate-release --no-build --no-strip \
         ${binaries:+--fast} ${variant:+"$variant"} --output "$output"
