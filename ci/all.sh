@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # The longer checks, each also runnable by itself. Needs Rust's toolchain only; what else is missing is installed here.
 #
-# Checks of real processes mostly wait, and simulations only compute, with results that no clock changes. So the simulations
+# Checks of real processes wait at times, and simulations only compute, with results that no clock changes. So the simulations
 # run at the same time, on what the others leave of the processors. `lints`, `processes` or `simulations` runs one part alone.
 set -euo pipefail
 cd "$(dirname "$0")/.."
