@@ -14,14 +14,14 @@
 //! It never starts from nothing in silence: whatever cannot be read, or is not what it should be, is an error that
 //! names it, and nothing on the disk is changed by then.
 
+#[cfg(not(madsim))]
+mod ahead;
 mod discovery;
 mod join;
 #[cfg(not(madsim))]
 mod srv;
 
 use std::collections::BTreeSet;
-#[cfg(not(madsim))]
-use std::thread::JoinHandle;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -120,7 +120,7 @@ pub(crate) async fn begin<D: SharedDisk>(
 ) -> Result<Beginning<D>, BootstrapError> {
     start.enter(Phase::Log);
     #[cfg(not(madsim))]
-    let ahead = read_ahead(disk.clone(), lease_config(config));
+    let ahead = ahead::read(disk.clone(), lease_config(config));
     let opened = replica::open(disk, log)?;
     start.enter(match opened {
         Opened::Ready(_) => Phase::Checkpoint,
@@ -188,12 +188,6 @@ async fn begin_again<D: Disk>(
         Recovered::fresh(&members, lease_config(config))
     };
     Ok(Beginning { recovered, replica })
-}
-
-/// Reads the image while the log is opened: each takes as long as the other, and both are the most of a start.
-#[cfg(not(madsim))]
-fn read_ahead<D: SharedDisk>(mut disk: D, lease: lease::Config) -> JoinHandle<Option<ReadAhead>> {
-    std::thread::spawn(move || replica::read_ahead(&mut disk, lease))
 }
 
 fn restart<D: Disk>(

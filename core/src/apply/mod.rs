@@ -27,8 +27,8 @@ use crate::request;
 use crate::response::Response;
 use crate::types::{Index, LeaseId, MemberId, Term, Time};
 
-pub(crate) use restore::state_of;
 pub use restore::{ReceivedImage, RecoverError};
+pub(crate) use restore::{state_of, state_with_help};
 
 /// What an entry did, as far as its proposer is concerned.
 pub(crate) type Applied = Result<Response, RequestError>;

@@ -9,7 +9,7 @@ use crate::disk::Content;
 use crate::lease::{self, Lessor};
 use crate::member::Membership;
 use crate::member::version::major_minor;
-use crate::mvcc::Store;
+use crate::mvcc::{Packer, Store};
 use crate::types::{Index, MemberId};
 
 /// Why a member cannot begin from what its disk holds.
@@ -48,7 +48,7 @@ impl ReceivedImage {
     ) -> Result<Self, RecoverError> {
         let loaded = load(&mut image)?;
         let install = Install::new(path, &loaded.contents);
-        let state = restore(loaded, image, lease)?;
+        let state = restore(loaded, image, lease, drop)?;
         Ok(Self { state, install })
     }
 
@@ -59,8 +59,17 @@ impl ReceivedImage {
 }
 
 /// The state that this image holds.
-pub(crate) fn state_of(mut image: Content, lease: lease::Config) -> Result<State, RecoverError> {
-    restore(load(&mut image)?, image, lease)
+pub(crate) fn state_of(image: Content, lease: lease::Config) -> Result<State, RecoverError> {
+    state_with_help(image, lease, drop)
+}
+
+/// The same; see [`Store::restore_with_help`].
+pub(crate) fn state_with_help(
+    mut image: Content,
+    lease: lease::Config,
+    help: impl FnOnce(Packer),
+) -> Result<State, RecoverError> {
+    restore(load(&mut image)?, image, lease, help)
 }
 
 /// Reads an image but for its rows.
@@ -76,6 +85,7 @@ fn restore(
     loaded: Loaded,
     mut image: Content,
     lease: lease::Config,
+    help: impl FnOnce(Packer),
 ) -> Result<State, RecoverError> {
     let Loaded { contents, rows } = loaded;
     let cluster = contents.cluster_version.as_deref();
@@ -89,9 +99,13 @@ fn restore(
         let bytes = row.as_ref().map_or(0, |row| row.key_value.len());
         image.on_read(bytes);
     });
-    let (store, attachments) =
-        Store::restore(rows, contents.scheduled_compact, contents.finished_compact)
-            .map_err(|error| RecoverError::Rows(error.to_string()))?;
+    let (store, attachments) = Store::restore_with_help(
+        rows,
+        contents.scheduled_compact,
+        contents.finished_compact,
+        help,
+    )
+    .map_err(|error| RecoverError::Rows(error.to_string()))?;
     let mut lessor = Lessor::restore(lease, contents.leases, attachments);
     lessor.demote();
     Ok(State {

@@ -9,6 +9,7 @@
 //! ```text
 //! chunk   headers  [previous, main, sub, offset] [..] [..]        16 B a row, mutable (chains are cut, rows move)
 //!         bytes    KeyValue KeyValue KeyValue                      about 256 KiB, then sealed, then packed
+//!         bases    for each packed row                             shared among the versions of a key
 //! ```
 
 pub(super) mod held;
@@ -19,7 +20,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::packed::{self, Dictionary, Stored};
+use super::compression::{Base, Dictionary};
+use super::packed::{self, Stored};
 use super::record::{self, Fields};
 
 /// A chunk is sealed when the next record would make it longer.
@@ -36,7 +38,7 @@ const CHUNKS_MAX: usize = (1 << (31 - SLOT_BITS)) - 1;
 
 const TOMBSTONE: u32 = 1 << 31;
 const KEPT: u32 = 1 << 31;
-const PACKED: u32 = 1 << 31;
+const REMOVED: u32 = 1 << 31;
 
 /// Where a row is, and whether it is a tombstone: that is asked so often that it must not cost a look at the row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -88,17 +90,17 @@ struct Header {
     main: i32,
     /// Sub revision; the top bit marks a row that the running compaction keeps.
     sub: u32,
-    /// Where the record begins; the top bit marks a packed one.
+    /// Where the record begins; the top bit marks a row that the history has let go of.
     offset: u32,
 }
 
 impl Header {
-    fn is_packed(&self) -> bool {
-        self.offset & PACKED != 0
+    fn is_removed(&self) -> bool {
+        self.offset & REMOVED != 0
     }
 
     fn offset(&self) -> usize {
-        (self.offset & !PACKED) as usize
+        (self.offset & !REMOVED) as usize
     }
 
     fn sub(&self) -> i64 {
@@ -116,6 +118,8 @@ enum Data {
 struct Chunk {
     data: Data,
     headers: Vec<Header>,
+    /// By slot; rows without one, or beyond the end, are not packed.
+    bases: Vec<Option<Arc<Base>>>,
     /// Rows that the history still holds; at zero the chunk goes.
     rows: usize,
     /// Bytes of the rows that the running compaction keeps.
@@ -131,6 +135,10 @@ impl Chunk {
             Data::Filling(bytes) => bytes,
             Data::Sealed(bytes) => bytes,
         }
+    }
+
+    fn base(&self, slot: usize) -> Option<&Arc<Base>> {
+        self.bases.get(slot)?.as_ref()
     }
 
     fn range(&self, slot: usize) -> std::ops::Range<usize> {
@@ -155,7 +163,7 @@ impl Chunk {
 }
 
 /// All rows.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Arena {
     /// A gone chunk leaves `None`, to be filled again.
     chunks: Vec<Option<Chunk>>,
@@ -164,26 +172,14 @@ pub(super) struct Arena {
     filling: [Option<usize>; 2],
     /// Rows of the chunk of each lane that was filled last: its next one will have about as many.
     filled_rows: [usize; 2],
-    /// Chunks that were sealed and not looked at since, oldest first. Some may be gone.
-    unpacked: VecDeque<usize>,
-    /// What packed records are opened with, each at its number.
-    dictionaries: Vec<Arc<Dictionary>>,
+    /// Chunks that were sealed and not looked at since, oldest first, with their lengths. Some may be gone.
+    unpacked: VecDeque<(usize, usize)>,
+    /// The sum of these lengths.
+    unpacked_bytes: usize,
+    /// What new bases are compressed with.
+    pub(super) dictionary: Option<Arc<Dictionary>>,
     /// Whether any record was ever packed.
     pub(super) has_packed: bool,
-}
-
-impl Default for Arena {
-    fn default() -> Self {
-        Self {
-            chunks: Vec::new(),
-            gone: Vec::new(),
-            filling: [None; 2],
-            filled_rows: [0; 2],
-            unpacked: VecDeque::new(),
-            dictionaries: vec![Arc::default()],
-            has_packed: false,
-        }
-    }
 }
 
 impl Arena {
@@ -217,8 +213,18 @@ impl Arena {
         let chunk = self.chunks[number].as_mut().expect("just placed");
         let location = push_header(chunk, number, row, 0);
         chunk.headers.shrink_to_fit();
-        self.unpacked.push_back(number);
+        self.on_sealed(number);
         location
+    }
+
+    fn on_sealed(&mut self, number: usize) {
+        let chunk = self.chunks[number].as_ref().expect("just sealed");
+        self.unpacked.push_back((number, chunk.bytes().len()));
+        self.unpacked_bytes += chunk.bytes().len();
+    }
+
+    fn base(&self, location: Location) -> Option<&Arc<Base>> {
+        self.chunk(location).base(location.slot())
     }
 
     /// The record as it lies here, packed or not.
@@ -235,8 +241,8 @@ impl Arena {
             Data::Filling(bytes) => Bytes::copy_from_slice(&bytes[range]),
             Data::Sealed(bytes) => bytes.slice(range),
         };
-        let is_packed = chunk.headers[location.slot()].is_packed();
-        Stored::of(bytes, is_packed, &self.dictionaries)
+        let base = chunk.base(location.slot()).cloned();
+        Stored { bytes, base }
     }
 
     /// The records of many rows, which lie anywhere.
@@ -261,13 +267,13 @@ impl Arena {
 
     /// The fields of a record but its value.
     pub(super) fn numbers(&self, location: Location) -> Fields {
-        packed::fields(self.stored(location), self.header(location).is_packed())
+        packed::fields(self.stored(location), self.base(location).is_some())
     }
 
     /// The length of the record.
     pub(super) fn record_len(&self, location: Location) -> usize {
         let stored = self.stored(location);
-        if self.header(location).is_packed() {
+        if self.base(location).is_some() {
             packed::record_len(stored)
         } else {
             stored.len()
@@ -277,7 +283,7 @@ impl Arena {
     /// Goes on with a CRC-32C over the record.
     pub(super) fn append_checksum(&self, crc: u32, location: Location) -> u32 {
         let stored = self.stored(location);
-        if self.header(location).is_packed() {
+        if self.base(location).is_some() {
             packed::append_checksum(crc, stored)
         } else {
             crc32c::crc32c_append(crc, stored)
@@ -338,8 +344,10 @@ impl Arena {
 
     /// Copies a kept row to the survivors, as a kept one. The caller mends what points to it and removes the old one.
     pub(super) fn move_to_survivors(&mut self, old: Location, row: NewRow) -> Location {
-        let is_packed = self.header(old).is_packed();
-        let stored = self.share(old).into_bytes();
+        let Stored {
+            bytes: stored,
+            base,
+        } = self.share(old);
         let moved = if stored.len() >= LONE_RECORD_BYTES {
             self.append_lone(row, stored)
         } else {
@@ -347,8 +355,10 @@ impl Arena {
                 bytes.extend_from_slice(&stored)
             })
         };
-        if is_packed {
-            self.header_mut(moved).offset |= PACKED;
+        if base.is_some() {
+            let bases = &mut self.chunk_mut(moved).bases;
+            bases.resize(moved.slot(), None);
+            bases.push(base);
         }
         self.keep(moved);
         moved
@@ -358,6 +368,10 @@ impl Arena {
     pub(super) fn remove(&mut self, location: Location) {
         let number = location.chunk();
         let chunk = self.chunk_mut(location);
+        chunk.headers[location.slot()].offset |= REMOVED;
+        if let Some(base) = chunk.bases.get_mut(location.slot()) {
+            *base = None;
+        }
         chunk.rows -= 1;
         if chunk.rows == 0 && !self.filling.contains(&Some(number)) {
             self.chunks[number] = None;
@@ -365,14 +379,19 @@ impl Arena {
         }
     }
 
-    /// Bytes that the chunks take, garbage included.
+    /// Bytes that the chunks and their bases take, garbage included. Looks at every packed row.
     pub(super) fn memory_bytes(&self) -> usize {
+        let share = |base: &Arc<Base>| {
+            (size_of::<Base>() + base.compressed_len()).div_ceil(Arc::strong_count(base))
+        };
         let chunk_bytes = |chunk: &Chunk| {
             let data = match &chunk.data {
                 Data::Filling(bytes) => bytes.capacity(),
                 Data::Sealed(bytes) => bytes.len(),
             };
             data + chunk.headers.capacity() * size_of::<Header>()
+                + chunk.bases.capacity() * size_of::<Option<Arc<Base>>>()
+                + chunk.bases.iter().flatten().map(share).sum::<usize>()
         };
         self.chunks.iter().flatten().map(chunk_bytes).sum()
     }
@@ -411,7 +430,7 @@ impl Arena {
             self.chunks[number] = None;
             self.gone.push(number);
         } else {
-            self.unpacked.push_back(number);
+            self.on_sealed(number);
         }
     }
 
@@ -460,6 +479,7 @@ impl Chunk {
         Self {
             data,
             headers: Vec::new(),
+            bases: Vec::new(),
             rows: 0,
             kept_bytes: 0,
             main_base,

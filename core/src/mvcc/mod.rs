@@ -22,6 +22,7 @@ mod arena;
 mod checksum;
 mod compact;
 mod compare;
+mod compression;
 mod counts;
 mod hash;
 mod heads;
@@ -38,6 +39,7 @@ mod state;
 mod store;
 #[cfg(test)]
 mod tests;
+mod training;
 mod view;
 
 use bytes::Bytes;
@@ -48,7 +50,7 @@ use crate::types::Revision;
 pub use counts::Counts;
 pub use hurry::Hurry;
 pub use listing::Listing;
-pub use packer::Packer;
+pub use packer::{Packer, UNPACKED_BYTES_MAX};
 pub use range::is_in_order;
 pub(crate) use range::{has_filters, is_default_order};
 pub use restore::RestoreError;

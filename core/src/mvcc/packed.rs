@@ -1,68 +1,44 @@
-//! Packed records: a long value is compressed, the rest of its record stays as it was.
+//! Packed records: a long value is told by a [`Base`], the rest of its record stays as it was.
 //!
 //! So the key, the numbers and the checksum of a packed record are there without opening it; only a reader of the value
 //! pays for it. The record that comes out is the one that went in, byte by byte, which its checksum confirms each time.
 //!
 //! ```text
-//! head                                          value        tail     trailer
-//! 0a key  10 create  18 modified  .. 2a length  compressed   30 lease  length of the tail, dictionary, CRC-32C
+//! head                                          difference           tail      trailer
+//! 0a key  10 create  18 modified  .. 2a length  empty for the base   30 lease  length of the tail, CRC-32C
 //! ```
 
-use std::cell::RefCell;
-use std::fmt;
-use std::io::Cursor;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_proto::mvccpb::KeyValue;
-use zstd_safe::{CCtx, CDict, DCtx, DDict};
 
 use super::checksum;
+use super::compression::{Base, Compressor, Dictionary};
 use super::record::{self, Fields};
 
-/// Length of the tail and dictionary, a byte each, and the checksum.
-const TRAILER_BYTES: usize = 6;
+/// A byte for the length of the tail, and the checksum.
+const TRAILER_BYTES: usize = 5;
 
-/// Compressing harder than this takes longer and gains next to nothing.
-const LEVEL: i32 = 3;
+/// A difference is at most this fraction of its base; a value that has drifted further becomes a base itself. That also
+/// bounds what a key takes in vain once its history is compacted.
+const DIFFERENCE_FRACTION: usize = 3;
 
-thread_local! {
-    /// A context is larger than most values: it is made once a thread.
-    static CONTEXT: RefCell<DCtx<'static>> = RefCell::new(DCtx::create());
-}
-
-/// What many values have in common, by which each of them becomes shorter.
-#[derive(Default)]
-pub(super) struct Dictionary {
-    /// Its place among those of the arena; the first is the empty one.
-    pub(super) number: u8,
-    decoder: Option<DDict<'static>>,
-}
-
-impl fmt::Debug for Dictionary {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "Dictionary({})", self.number)
-    }
-}
+/// After so many differences in a row that were too long, only one value in as many is tried.
+const MISSES_MAX: usize = 8;
 
 /// A record as it lies in the arena, which outlives the lock and is opened without it.
 #[derive(Clone, Debug)]
 pub(crate) struct Stored {
-    bytes: Bytes,
+    pub(super) bytes: Bytes,
     /// If it is packed.
-    dictionary: Option<Arc<Dictionary>>,
+    pub(super) base: Option<Arc<Base>>,
 }
 
 impl Stored {
-    /// A record that is opened with one of these, if it is packed.
-    pub(super) fn of(bytes: Bytes, is_packed: bool, dictionaries: &[Arc<Dictionary>]) -> Self {
-        let dictionary = is_packed.then(|| Arc::clone(&dictionaries[dictionary_number(&bytes)]));
-        Self { bytes, dictionary }
-    }
-
     /// Goes on with a CRC-32C over the record that was put, without opening it.
     pub(super) fn append_checksum(&self, crc: u32) -> u32 {
-        match self.dictionary {
+        match self.base {
             None => crc32c::crc32c_append(crc, &self.bytes),
             Some(_) => append_checksum(crc, &self.bytes),
         }
@@ -82,15 +58,15 @@ impl Stored {
 
     /// The record that was put.
     pub(crate) fn open(self) -> Bytes {
-        match self.dictionary {
+        match self.base {
             None => self.bytes,
-            Some(dictionary) => open(&self.bytes, &dictionary),
+            Some(base) => open(&self.bytes, &base),
         }
     }
 
     /// The length of the record that was put.
     pub(super) fn record_len(&self) -> usize {
-        match self.dictionary {
+        match self.base {
             None => self.bytes.len(),
             Some(_) => record_len(&self.bytes),
         }
@@ -98,15 +74,10 @@ impl Stored {
 
     /// Appends the record that was put.
     pub(super) fn append_to(&self, out: &mut Vec<u8>) {
-        match &self.dictionary {
+        match &self.base {
             None => out.extend_from_slice(&self.bytes),
-            Some(dictionary) => append(&self.bytes, dictionary, out),
+            Some(base) => append(&self.bytes, base, out),
         }
-    }
-
-    /// The record as it lies in the arena.
-    pub(super) fn into_bytes(self) -> Bytes {
-        self.bytes
     }
 
     /// The message.
@@ -116,7 +87,7 @@ impl Stored {
 
     /// The message without its value, which is not opened.
     pub(super) fn decode_numbers(self) -> KeyValue {
-        let fields = fields(&self.bytes, self.dictionary.is_some());
+        let fields = fields(&self.bytes, self.base.is_some());
         KeyValue {
             lease: fields.lease,
             ..record::numbers(&self.bytes, &fields)
@@ -133,7 +104,7 @@ impl Stored {
 
     /// Whether its value costs something.
     pub(super) fn is_packed(&self) -> bool {
-        self.dictionary.is_some()
+        self.base.is_some()
     }
 }
 
@@ -143,7 +114,7 @@ struct Parts<'a> {
     fields: Fields,
     head: &'a [u8],
     value_len: usize,
-    compressed: &'a [u8],
+    difference: &'a [u8],
     tail: &'a [u8],
     checksum: u32,
 }
@@ -155,14 +126,14 @@ impl<'a> Parts<'a> {
         let (mut fields, start, value_len) =
             record::parse_head(rest).expect("a packed record has a value");
         record::parse_tail(tail, &mut fields).expect("a packed record was read before");
-        let (head, compressed) = rest.split_at(start);
+        let (head, difference) = rest.split_at(start);
         Self {
             fields,
             head,
             value_len,
-            compressed,
+            difference,
             tail,
-            checksum: u32::from_le_bytes(trailer[2..].try_into().expect("four bytes")),
+            checksum: u32::from_le_bytes(trailer[1..].try_into().expect("four bytes")),
         }
     }
 
@@ -170,11 +141,6 @@ impl<'a> Parts<'a> {
     fn record_len(&self) -> usize {
         self.head.len() + self.value_len + self.tail.len()
     }
-}
-
-/// The number of the dictionary that opens a packed record.
-fn dictionary_number(packed: &[u8]) -> usize {
-    usize::from(packed[packed.len() - TRAILER_BYTES + 1])
 }
 
 /// The fields of a record; if it is packed, without its value.
@@ -197,128 +163,147 @@ pub(super) fn append_checksum(crc: u32, packed: &[u8]) -> u32 {
     checksum::join(crc, parts.checksum, parts.record_len())
 }
 
-fn open(packed: &[u8], dictionary: &Dictionary) -> Bytes {
-    let mut record = Vec::with_capacity(record_len(packed));
-    append(packed, dictionary, &mut record);
+fn open(packed: &[u8], base: &Base) -> Bytes {
+    let mut record = Vec::new();
+    append(packed, base, &mut record);
     Bytes::from(record)
 }
 
-fn append(packed: &[u8], dictionary: &Dictionary, out: &mut Vec<u8>) {
+fn append(packed: &[u8], base: &Base, out: &mut Vec<u8>) {
+    assemble(packed, out, |difference, out| match difference {
+        [] => base.append_to(out),
+        _ => base.open().append_with(difference, out),
+    });
+}
+
+/// Appends the record that was put, whose value `append_value` makes of the difference.
+fn assemble(packed: &[u8], out: &mut Vec<u8>, append_value: impl FnOnce(&[u8], &mut Vec<u8>)) {
     let parts = Parts::of(packed);
     let start = out.len();
     out.reserve(parts.record_len());
     out.extend_from_slice(parts.head);
-    let value_start = out.len() as u64;
-    let mut rest = Cursor::new(&mut *out);
-    rest.set_position(value_start);
-    let opened = CONTEXT.with_borrow_mut(|context| match &dictionary.decoder {
-        Some(decoder) => context.decompress_using_ddict(&mut rest, parts.compressed, decoder),
-        None => context.decompress(&mut rest, parts.compressed),
-    });
-    assert_eq!(opened, Ok(parts.value_len), "a packed value opens");
+    append_value(parts.difference, out);
     out.extend_from_slice(parts.tail);
     assert_eq!(
-        crc32c::crc32c(&out[start..]),
-        parts.checksum,
+        (out.len() - start, crc32c::crc32c(&out[start..])),
+        (parts.record_len(), parts.checksum),
         "a packed record opens to what it was"
     );
 }
 
-/// Packs records, by one dictionary.
-pub(super) struct Encoder {
-    context: CCtx<'static>,
-    dictionary: Arc<Dictionary>,
-    coder: Option<CDict<'static>>,
-    /// Room for a compressed value.
-    compressed: Vec<u8>,
+/// A record that can be packed.
+struct Plain<'a> {
+    encoded: &'a [u8],
+    head: &'a [u8],
+    value: &'a [u8],
+    tail: &'a [u8],
+    tail_len: u8,
 }
 
-impl Encoder {
-    /// One that knows nothing of the values.
-    pub(super) fn new() -> Self {
-        Self {
-            context: CCtx::create(),
-            dictionary: Arc::default(),
-            coder: None,
-            compressed: Vec::new(),
+impl<'a> Plain<'a> {
+    fn of(encoded: &'a [u8]) -> Option<Self> {
+        let value = record::fields(encoded).value;
+        let (_, start, len) = record::parse_head(encoded)?;
+        // A record of a strange writer may hold two values; the second one counts, and the first would be lost.
+        if value != (start..start + len) {
+            return None;
         }
-    }
-
-    /// One that knows what is in most of them; `None` if it can make nothing of that.
-    pub(super) fn with_dictionary(number: u8, content: &[u8]) -> Option<Self> {
-        let decoder = Some(DDict::try_create(content)?);
+        let tail = &encoded[value.end..];
         Some(Self {
-            dictionary: Arc::new(Dictionary { number, decoder }),
-            coder: Some(CDict::try_create(content, LEVEL)?),
-            ..Self::new()
+            encoded,
+            head: &encoded[..start],
+            value: &encoded[value],
+            tail,
+            tail_len: u8::try_from(tail.len()).ok()?,
         })
     }
 
-    pub(super) fn dictionary(&self) -> &Arc<Dictionary> {
-        &self.dictionary
-    }
-
-    /// The length of a value once it is compressed.
-    pub(super) fn compressed_len(&mut self, value: &[u8]) -> usize {
-        self.compress(value);
-        self.compressed.len()
-    }
-
-    /// Appends the packed record, if its value is at least so long and can be compressed by an eighth, or by anything at
-    /// all if `gain_wanted` is not set. Otherwise appends nothing and says so.
-    pub(super) fn pack(
-        &mut self,
-        encoded: &[u8],
-        value_bytes_min: usize,
-        gain_wanted: bool,
+    /// Appends it packed. Nothing takes a record's place that does not open to it.
+    fn write(
+        &self,
+        difference: &[u8],
         out: &mut Vec<u8>,
-    ) -> bool {
-        let value = record::fields(encoded).value;
-        let tail = &encoded[value.end..];
-        // A record of a strange writer may hold two values; the second one counts, and the first would be lost.
-        let is_usual = record::parse_head(encoded)
-            .is_some_and(|(_, start, len)| value == (start..start + len));
-        let Ok(tail_len) = u8::try_from(tail.len()) else {
-            return false;
-        };
-        if !is_usual || value.len() < value_bytes_min {
-            return false;
-        }
-        self.compress(&encoded[value.clone()]);
-        if gain_wanted && self.compressed.len() + TRAILER_BYTES > value.len() / 8 * 7 {
-            return false;
-        }
+        append_value: impl FnOnce(&[u8], &mut Vec<u8>),
+    ) {
         let start = out.len();
-        out.extend_from_slice(&encoded[..value.start]);
-        out.extend_from_slice(&self.compressed);
-        out.extend_from_slice(tail);
-        out.extend_from_slice(&[tail_len, self.dictionary.number]);
-        out.extend_from_slice(&crc32c::crc32c(encoded).to_le_bytes());
-        // Nothing takes a record's place that does not open to it.
+        let checksum = crc32c::crc32c(self.encoded).to_le_bytes();
+        for part in [
+            self.head,
+            difference,
+            self.tail,
+            &[self.tail_len],
+            &checksum,
+        ] {
+            out.extend_from_slice(part);
+        }
+        let mut opened = Vec::new();
+        assemble(&out[start..], &mut opened, append_value);
         assert!(
-            open(&out[start..], &self.dictionary) == encoded,
+            opened == self.encoded,
             "a packed record opens to what it was"
         );
-        true
-    }
-
-    fn compress(&mut self, value: &[u8]) {
-        self.compressed.clear();
-        self.compressed
-            .reserve(zstd_safe::compress_bound(value.len()));
-        let done = match &self.coder {
-            Some(coder) => self
-                .context
-                .compress_using_cdict(&mut self.compressed, value, coder),
-            None => self.context.compress(&mut self.compressed, value, LEVEL),
-        };
-        done.expect("there is room for any value");
     }
 }
 
-impl fmt::Debug for Encoder {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "Encoder({})", self.dictionary.number)
+/// Packs records.
+#[derive(Debug)]
+pub(super) struct Encoder {
+    compressor: Compressor,
+    value_bytes_min: usize,
+    gain_wanted: bool,
+    /// Updates since the last one that was packed as a difference.
+    misses: usize,
+}
+
+impl Encoder {
+    /// One for values that are at least so long and, with `gain_wanted`, become shorter by an eighth.
+    pub(super) fn new(value_bytes_min: usize, gain_wanted: bool) -> Self {
+        Self {
+            compressor: Compressor::default(),
+            value_bytes_min,
+            gain_wanted,
+            misses: 0,
+        }
+    }
+
+    /// Appends the packed record and returns its base: `earlier` if the value is much like that, else a new one. Appends
+    /// nothing if it returns none.
+    pub(super) fn pack(
+        &mut self,
+        encoded: &[u8],
+        earlier: Option<Arc<Base>>,
+        dictionary: Option<&Dictionary>,
+        out: &mut Vec<u8>,
+    ) -> Option<Arc<Base>> {
+        let plain = Plain::of(encoded).filter(|it| it.value.len() >= self.value_bytes_min)?;
+        // A value that has shrunk must neither keep a long base alive nor be read at its price.
+        let fits = |base: &Arc<Base>| base.value_len() * 4 <= plain.value.len() * 5;
+        if let Some(base) = earlier.filter(fits) {
+            let is_tried = self.misses < MISSES_MAX || self.misses.is_multiple_of(MISSES_MAX);
+            if is_tried && self.pack_difference(&plain, &base, out) {
+                self.misses = 0;
+                return Some(base);
+            }
+            self.misses += 1;
+        }
+        let base = self.compressor.base(plain.value, dictionary);
+        if self.gain_wanted && base.compressed_len() + TRAILER_BYTES > plain.value.len() / 8 * 7 {
+            return None;
+        }
+        plain.write(&[], out, |_, out| base.append_to(out));
+        Some(Arc::new(base))
+    }
+
+    fn pack_difference(&mut self, plain: &Plain<'_>, base: &Base, out: &mut Vec<u8>) -> bool {
+        let open = base.open();
+        let difference = self.compressor.difference(plain.value, &open);
+        if self.gain_wanted && difference.len() * DIFFERENCE_FRACTION > base.compressed_len() {
+            return false;
+        }
+        plain.write(difference, out, |difference, out| {
+            open.append_with(difference, out);
+        });
+        true
     }
 }
 
@@ -347,21 +332,21 @@ mod tests {
             key in proptest::collection::vec(any::<u8>(), 0..40),
             value in proptest::collection::vec(0u8..4, 1..6000),
             lease in any::<i64>(), before in any::<u32>(), with_dictionary in any::<bool>(),
+            earlier in proptest::option::of(proptest::collection::vec(0u8..4, 1..3000)),
         ) {
             let plain = encoded(&key, &value, lease);
-            let mut encoder = Encoder::new();
-            if with_dictionary {
-                let content = [b"\0", &value[value.len() / 2..]].concat();
-                encoder = Encoder::with_dictionary(9, &content).expect("any bytes will do");
-            }
+            let mut encoder = Encoder::new(1, false);
+            let content = [b"\0", &value[value.len() / 2..]].concat();
+            let dictionary = Dictionary::new(&content).filter(|_| with_dictionary);
+            let earlier = earlier.map(|it| Arc::new(Compressor::default().base(&it, dictionary.as_ref())));
             let mut packed = b"before".to_vec();
-            prop_assert!(encoder.pack(&plain, 1, false, &mut packed));
+            let base = encoder.pack(&plain, earlier, dictionary.as_ref(), &mut packed);
+            prop_assert!(base.is_some());
+            drop(dictionary);
             let packed = Bytes::from(packed).slice(6..);
             prop_assert_eq!(record_len(&packed), plain.len());
             prop_assert_eq!(append_checksum(before, &packed), crc32c::crc32c_append(before, &plain));
-            prop_assert_eq!(dictionary_number(&packed), if with_dictionary { 9 } else { 0 });
-            let dictionary = Some(Arc::clone(encoder.dictionary()));
-            let stored = Stored { bytes: packed, dictionary };
+            let stored = Stored { bytes: packed, base };
             let message = record::decode(Bytes::from(plain.clone()));
             prop_assert_eq!(stored.key(), &key[..]);
             let numbers = KeyValue { value: Bytes::new(), ..message.clone() };
@@ -371,38 +356,92 @@ mod tests {
         }
     }
 
-    #[test]
-    fn what_gains_nothing_is_left_alone() {
-        let mut random = 1u64;
-        let noise: Vec<u8> = std::iter::repeat_with(|| {
+    /// Bytes of which so many bits each are random.
+    fn noise(mut random: u64, bits: u32, len: usize) -> Vec<u8> {
+        std::iter::repeat_with(|| {
             random = random
                 .wrapping_mul(6_364_136_223_846_793_005)
                 .wrapping_add(1);
-            (random >> 56) as u8
+            (random >> (64 - bits)) as u8
         })
-        .take(5000)
-        .collect();
-        let mut out = Vec::new();
-        let mut encoder = Encoder::new();
-        assert!(!encoder.pack(&encoded(b"k", &noise, 0), 1, true, &mut out));
-        assert!(!encoder.pack(&encoded(b"k", &[0; 999], 0), 1000, true, &mut out));
-        assert_eq!(out, b"");
-        assert!(encoder.pack(&encoded(b"k", &[0; 1000], 0), 1000, true, &mut out));
+        .take(len)
+        .collect()
+    }
+
+    /// For each value after the first, whether it is packed as a difference from the base of the one before.
+    fn are_differences(versions: &[Vec<u8>]) -> Vec<bool> {
+        let mut encoder = Encoder::new(1, true);
+        let mut bases: Vec<Arc<Base>> = Vec::new();
+        for value in versions {
+            let (plain, mut packed) = (encoded(b"k", value, 0), Vec::new());
+            let base = encoder.pack(&plain, bases.last().cloned(), None, &mut packed);
+            let base = base.expect("it can be compressed");
+            assert_eq!(open(&packed, &base), plain);
+            bases.push(base);
+        }
+        let pairs = bases.windows(2);
+        pairs.map(|pair| Arc::ptr_eq(&pair[0], &pair[1])).collect()
+    }
+
+    #[test]
+    fn an_update_is_a_difference_while_it_is_much_like_its_base() {
+        for len in [2_000, 1_000_000] {
+            let first = noise(1, 4, len);
+            let changed = |bytes| [&noise(2, 4, bytes), &first[bytes..]].concat();
+            let (drifted, shrunk) = (changed(len / 2), noise(2, 4, len / 2));
+            let versions = [changed(0), changed(9), changed(99), drifted, shrunk];
+            assert_eq!(are_differences(&versions), [true, true, false, false]);
+        }
+    }
+
+    #[test]
+    fn differences_are_seldom_tried_where_they_fail_and_come_back() {
+        let version = |number: u64| noise(number.min(10), 4, 2_000);
+        let found = are_differences(&(0..20).map(version).collect::<Vec<_>>());
+        assert_eq!(found, [vec![false; 16], vec![true; 3]].concat());
+    }
+
+    #[test]
+    fn a_value_may_look_like_a_dictionary_of_zstd() {
+        let value = [&0xec30_a437_u32.to_le_bytes()[..], &noise(1, 4, 2_000)].concat();
+        assert_eq!(are_differences(&[value.clone(), value]), [true]);
+    }
+
+    #[test]
+    fn what_gains_nothing_is_left_alone() {
+        let is_packed = |value: &[u8]| {
+            let (plain, mut out) = (encoded(b"k", value, 0), Vec::new());
+            let base = Encoder::new(1000, true).pack(&plain, None, None, &mut out);
+            assert_eq!(out.is_empty(), base.is_none());
+            base.is_some()
+        };
+        assert!(!is_packed(&noise(1, 8, 5000)));
+        assert!(!is_packed(&[0; 999]));
+        assert!(is_packed(&[0; 1000]));
     }
 
     #[test]
     fn records_that_no_store_writes_are_left_alone() {
         let twice = [encoded(b"k", &[1; 100], 0), encoded(b"", &[2; 100], 0)].concat();
         assert!(record::parse(&twice).is_some());
-        assert!(!Encoder::new().pack(&twice, 1, false, &mut Vec::new()));
+        let base = Encoder::new(1, false).pack(&twice, None, None, &mut Vec::new());
+        assert!(base.is_none());
     }
 
     #[test]
-    #[should_panic(expected = "opens")]
+    #[should_panic(expected = "opens to what it was")]
+    fn a_record_is_never_opened_with_the_base_of_another() {
+        let (plain, mut packed) = (encoded(b"key", b"some value", 0), Vec::new());
+        Encoder::new(1, false).pack(&plain, None, None, &mut packed);
+        open(&packed, &Compressor::default().base(b"same value", None));
+    }
+
+    #[test]
+    #[should_panic(expected = "opens to what it was")]
     fn a_damaged_one_is_never_taken_for_a_record() {
-        let mut packed = Vec::new();
-        assert!(Encoder::new().pack(&encoded(b"key", b"some value", 0), 1, false, &mut packed));
+        let (plain, mut packed) = (encoded(b"key", b"some value", 0), Vec::new());
+        let base = Encoder::new(1, false).pack(&plain, None, None, &mut packed);
         packed[2] ^= 1;
-        open(&packed, &Dictionary::default());
+        open(&packed, &base.expect("packed"));
     }
 }

@@ -1,8 +1,9 @@
 //! Packing: long values are compressed, chunk by chunk, while everything else goes on.
 //!
 //! A driver calls [`Packer::step`] on whatever thread it likes, whenever it likes. No answer of the store depends on how
-//! far that has come, only the memory that it takes: a store that is written faster than it is packed is larger for a
-//! while. The newest chunks are left as they are, since watches and updates read their rows right away.
+//! far that has come, only the memory that it takes. Any number of packers may work at once. Where they fall too far behind,
+//! whoever adds rows packs, too ([`catch_up`]). The newest chunks are left as they are, since watches and updates read their
+//! rows right away.
 //!
 //! ```text
 //! take a full chunk, in order of age │ compress, open, compare │ put it back, if the old one is still there
@@ -12,10 +13,19 @@
 use std::sync::Arc;
 
 use super::arena::Arena;
-use super::arena::repack::{Next, Repacked, Unpacked};
+use super::arena::repack::{Form, Next, Repacked, Unpacked};
+use super::compression::{Base, Dictionary};
 use super::packed::Encoder;
 use super::record;
 use super::state::Shared;
+use super::training::Trainer;
+
+/// Bytes of rows that may wait to be packed: what a store takes at most beyond its size at rest. Most stores are smaller, and
+/// neither their start nor a burst of writes waits for packing.
+pub const UNPACKED_BYTES_MAX: usize = if cfg!(test) { 4 << 10 } else { 512 << 20 };
+
+/// Shorter values are not worth packing.
+pub(super) const VALUE_BYTES_MIN: usize = if cfg!(test) { 16 } else { 1 << 10 };
 
 /// How rows are chosen.
 #[derive(Clone, Copy, Debug)]
@@ -33,7 +43,7 @@ struct Choice {
 /// What pays.
 const USUAL: Choice = Choice {
     newest_chunks: if cfg!(test) { 1 } else { 16 },
-    value_bytes_min: if cfg!(test) { 16 } else { 1 << 10 },
+    value_bytes_min: VALUE_BYTES_MIN,
     gain_wanted: true,
     learn_bytes: if cfg!(test) { 1 << 10 } else { 2 << 20 },
 };
@@ -45,29 +55,22 @@ const EAGER: Choice = Choice {
     learn_bytes: 1 << 10,
 };
 
-/// From one dictionary to the next, so many times more is packed: the data may change, but dictionaries stay as long as the
-/// store.
-const LEARN_GROWTH: usize = 8;
-/// Values that a dictionary is made from; more of them make it hardly better.
-const SAMPLES_MAX: usize = 256;
-/// What counts of each.
-const SAMPLE_BYTES_MAX: usize = 16 << 10;
-/// Fewer bytes are no base for statistics, which cost some megabytes each time.
-const TRAINING_BYTES_MIN: usize = 256 << 10;
-/// zstd's own advice for the length of a dictionary.
-const DICTIONARY_BYTES_MAX: usize = 112 << 10;
-
 /// Packs the rows of a store; see [`super::View::packer`].
 #[derive(Debug)]
 pub struct Packer {
     shared: Arc<Shared>,
     worker: Worker,
+    /// Which contents of the store it has trained on.
+    epoch: u64,
 }
 
 impl Packer {
     pub(super) fn new(shared: Arc<Shared>) -> Self {
-        let worker = Worker::new(USUAL);
-        Self { shared, worker }
+        Self {
+            shared,
+            worker: Worker::new(USUAL),
+            epoch: 0,
+        }
     }
 
     /// Makes it pack every row there is, whether or not that pays: so that a small store in a test has packed rows, too.
@@ -76,56 +79,58 @@ impl Packer {
         Self { worker, ..self }
     }
 
+    /// One more for the same store, for another thread.
+    pub fn another(&self) -> Self {
+        Self::new(Arc::clone(&self.shared))
+    }
+
     /// Packs the next chunk: under a millisecond, but now and then a tenth of a second, to learn what values have in common.
     /// Returns whether there may be more to do.
     pub fn step(&mut self) -> bool {
-        let next = {
+        let (next, epoch) = {
             let mut state = self.shared.write_at_leisure();
-            self.worker.next(&mut state.arena)
+            (self.worker.next(&mut state.arena), state.epoch)
         };
-        let chunk = match next {
+        if std::mem::replace(&mut self.epoch, epoch) != epoch {
+            self.worker = Worker::new(self.worker.choice);
+        }
+        let mut chunk = match next {
             Next::Nothing => return false,
             Next::Skipped => return true,
             Next::Chunk(chunk) => chunk,
         };
+        if let Some(trained) = self.worker.train(chunk.dictionary.as_deref()) {
+            chunk.dictionary = Some(Arc::new(trained));
+            self.shared.write_at_leisure().arena.dictionary = chunk.dictionary.clone();
+        }
         if let Some(repacked) = self.worker.pack(&chunk) {
             let mut state = self.shared.write_at_leisure();
-            self.worker.put_back(&mut state.arena, &chunk, repacked);
+            state.arena.repack(&chunk, repacked);
         }
         true
     }
 }
 
-/// Packs the rows of a store that has no readers yet.
-pub(super) struct Beginning {
-    worker: Worker,
-    /// Bytes that were added and not packed.
-    waiting: usize,
+/// Whether more waits to be packed than may.
+pub(super) fn is_behind(arena: &Arena) -> bool {
+    arena.unpacked_bytes() > UNPACKED_BYTES_MAX
 }
 
-/// How much of a store may be there unpacked when it begins: the data of most stores, which then are there sooner.
-const BEGINNING_BYTES_MAX: usize = if cfg!(test) { 4 << 10 } else { 1 << 30 };
-
-impl Beginning {
-    pub(super) fn new() -> Self {
-        Self {
-            worker: Worker::new(USUAL),
-            waiting: 0,
-        }
-    }
-
-    /// So many bytes were added.
-    pub(super) fn on_added(&mut self, arena: &mut Arena, bytes: usize) {
-        self.waiting += bytes;
-        while self.waiting > BEGINNING_BYTES_MAX {
-            match self.worker.next(arena) {
-                Next::Nothing => return,
-                Next::Skipped => {}
-                Next::Chunk(chunk) => {
-                    self.waiting = self.waiting.saturating_sub(chunk.bytes.len());
-                    if let Some(repacked) = self.worker.pack(&chunk) {
-                        self.worker.put_back(arena, &chunk, repacked);
-                    }
+/// For the mutator: packs what is too much, which is about as much as it has just added. It trains no dictionary, since
+/// all writes would wait for that.
+pub(super) fn catch_up(shared: &Shared) {
+    let mut worker = Worker {
+        trainer: None,
+        ..Worker::new(USUAL)
+    };
+    while is_behind(&shared.read().arena) {
+        let next = worker.next(&mut shared.write().arena);
+        match next {
+            Next::Nothing => return,
+            Next::Skipped => {}
+            Next::Chunk(chunk) => {
+                if let Some(repacked) = worker.pack(&chunk) {
+                    shared.write().arena.repack(&chunk, repacked);
                 }
             }
         }
@@ -137,20 +142,15 @@ impl Beginning {
 struct Worker {
     choice: Choice,
     encoder: Encoder,
-    samples: Samples,
-    /// Bytes of values seen since the last dictionary, and by which the next one is due.
-    seen_bytes: usize,
-    due_bytes: usize,
+    trainer: Option<Trainer>,
 }
 
 impl Worker {
     fn new(choice: Choice) -> Self {
         Self {
             choice,
-            encoder: Encoder::new(),
-            samples: Samples::default(),
-            seen_bytes: 0,
-            due_bytes: choice.learn_bytes,
+            encoder: Encoder::new(choice.value_bytes_min, choice.gain_wanted),
+            trainer: Some(Trainer::new(choice.learn_bytes)),
         }
     }
 
@@ -161,114 +161,55 @@ impl Worker {
         arena.next_unpacked(self.choice.newest_chunks, self.choice.value_bytes_min)
     }
 
-    /// The records of a chunk, packed; `None` if that does not pay.
+    fn train(&mut self, present: Option<&Dictionary>) -> Option<Dictionary> {
+        let trainer = self.trainer.as_mut()?;
+        trainer.train(present, self.choice.gain_wanted)
+    }
+
+    /// The records of a chunk, packed; `None` if none of them became so.
     fn pack(&mut self, chunk: &Unpacked) -> Option<Repacked> {
-        if self.seen_bytes >= self.due_bytes {
-            self.learn(chunk.next_dictionary);
-        }
         let mut repacked = Repacked::default();
-        for (record, was_packed) in chunk.records() {
+        let mut has_changed = false;
+        for (record, form) in chunk.records() {
             let start = repacked.bytes.len();
-            let is_packed = was_packed || self.pack_record(record, &mut repacked.bytes);
-            if repacked.bytes.len() == start {
-                repacked.bytes.extend_from_slice(record);
+            let base = match form {
+                Form::Removed => None,
+                Form::Packed(base) => {
+                    repacked.bytes.extend_from_slice(record);
+                    Some(Arc::clone(base))
+                }
+                Form::Plain(earlier) => {
+                    let earlier = repacked.base_of(earlier);
+                    let dictionary = chunk.dictionary.as_deref();
+                    let base = self.pack_record(record, earlier, dictionary, &mut repacked.bytes);
+                    has_changed |= base.is_some();
+                    base
+                }
+            };
+            repacked.note(start, base)?;
+        }
+        // Allocators do not take back the rest of a list that has doubled too far.
+        repacked.bytes = repacked.bytes.as_slice().to_vec();
+        has_changed.then_some(repacked)
+    }
+
+    /// Appends the record: packed, with the base that is returned, or as it is.
+    fn pack_record(
+        &mut self,
+        record: &[u8],
+        earlier: Option<Arc<Base>>,
+        dictionary: Option<&Dictionary>,
+        out: &mut Vec<u8>,
+    ) -> Option<Arc<Base>> {
+        if record.len() >= self.choice.value_bytes_min {
+            if let Some(trainer) = &mut self.trainer {
+                trainer.see(&record[record::fields(record).value]);
             }
-            repacked.note(start, is_packed)?;
-        }
-        let (old, new) = (chunk.bytes.len(), repacked.bytes.len());
-        if self.choice.gain_wanted && new > old / 8 * 7 {
-            return None;
-        }
-        repacked.bytes.shrink_to_fit();
-        Some(repacked)
-    }
-
-    /// Appends the record packed, or nothing.
-    fn pack_record(&mut self, record: &[u8], out: &mut Vec<u8>) -> bool {
-        let Choice {
-            value_bytes_min,
-            gain_wanted,
-            ..
-        } = self.choice;
-        if record.len() < value_bytes_min {
-            return false;
-        }
-        let value = &record[record::fields(record).value];
-        self.seen_bytes += value.len();
-        self.samples.see(value);
-        self.encoder.pack(record, value_bytes_min, gain_wanted, out)
-    }
-
-    /// Takes a new dictionary, if values become shorter by it.
-    fn learn(&mut self, number: usize) {
-        self.seen_bytes = 0;
-        self.due_bytes = self.due_bytes.saturating_mul(LEARN_GROWTH);
-        let samples = std::mem::take(&mut self.samples).kept;
-        let learned = u8::try_from(number)
-            .ok()
-            .and_then(|number| Encoder::with_dictionary(number, &common(&samples)));
-        let Some(mut learned) = learned else {
-            return;
-        };
-        let len = |encoder: &mut Encoder| {
-            let some = samples.iter().step_by(8);
-            some.map(|value| encoder.compressed_len(value))
-                .sum::<usize>()
-        };
-        if !self.choice.gain_wanted || len(&mut learned) < len(&mut self.encoder) / 16 * 15 {
-            self.encoder = learned;
-        }
-    }
-
-    fn put_back(&mut self, arena: &mut Arena, chunk: &Unpacked, repacked: Repacked) {
-        if !arena.repack(chunk, repacked, self.encoder.dictionary()) {
-            // The store was replaced by one with other dictionaries.
-            self.encoder = Encoder::new();
-            self.due_bytes = self.choice.learn_bytes;
-        }
-    }
-}
-
-/// Values from everywhere in what was seen, evenly.
-#[derive(Debug, Default)]
-struct Samples {
-    kept: Vec<Vec<u8>>,
-    seen: usize,
-    /// One of 2^n is kept.
-    rarity: u32,
-}
-
-impl Samples {
-    fn see(&mut self, value: &[u8]) {
-        if self.seen.is_multiple_of(1 << self.rarity) {
-            if self.kept.len() == SAMPLES_MAX {
-                let mut number = 0;
-                self.kept.retain(|_| {
-                    number += 1;
-                    number % 2 == 1
-                });
-                self.rarity += 1;
+            if let Some(base) = self.encoder.pack(record, earlier, dictionary, out) {
+                return Some(base);
             }
-            self.kept
-                .push(value[..value.len().min(SAMPLE_BYTES_MAX)].to_vec());
         }
-        self.seen += 1;
+        out.extend_from_slice(record);
+        None
     }
-}
-
-/// What values have in common.
-fn common(samples: &[Vec<u8>]) -> Vec<u8> {
-    let lengths: Vec<usize> = samples.iter().map(Vec::len).collect();
-    let mut joined = samples.concat();
-    if joined.len() >= TRAINING_BYTES_MIN {
-        let mut content = Vec::with_capacity(DICTIONARY_BYTES_MAX);
-        if zstd_safe::train_from_buffer(&mut content, &joined, &lengths).is_ok() {
-            return content;
-        }
-    }
-    // There are too few to learn from: then they are it themselves. Whatever they begin with, they are no dictionary in
-    // zstd's own format.
-    joined.truncate(DICTIONARY_BYTES_MAX);
-    joined.insert(0, 0);
-    joined
 }

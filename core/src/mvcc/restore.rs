@@ -1,5 +1,7 @@
 //! The store from the rows of a database image: rows are appended as they come, then sorted once by key.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 
 use super::Row;
@@ -7,9 +9,8 @@ use super::arena::{Arena, LONE_RECORD_BYTES, Lane, Location, NewRow};
 use super::compact;
 use super::heads;
 use super::index::{Headed, Index};
-use super::packer::Beginning;
+use super::packer::{self, Packer, VALUE_BYTES_MIN};
 use super::record;
-use super::state::State;
 use super::store::Store;
 use crate::museum::{self, Bug};
 use crate::types::{LeaseId, Revision};
@@ -38,26 +39,37 @@ pub enum RestoreError<E> {
     },
 }
 
+/// A store, and its keys that have a lease.
+type Restored = (Store, Vec<(LeaseId, Bytes)>);
+
 impl Store {
     /// A store with these rows, and the keys that have a lease. A compaction that was asked for but not finished is
     /// taken up again.
-    #[expect(
-        clippy::type_complexity,
-        reason = "a pair of what both halves of the state begin with"
-    )]
     pub fn restore<E>(
         rows: impl Iterator<Item = Result<Row, E>>,
         scheduled: Option<Revision>,
         finished: Option<Revision>,
-    ) -> Result<(Self, Vec<(LeaseId, Bytes)>), RestoreError<E>> {
+    ) -> Result<Restored, RestoreError<E>> {
+        Self::restore_with_help(rows, scheduled, finished, drop)
+    }
+
+    /// The same. Once the rows are so many that they are packed as they come, `help` gets a packer for other threads.
+    pub(crate) fn restore_with_help<E>(
+        rows: impl Iterator<Item = Result<Row, E>>,
+        scheduled: Option<Revision>,
+        finished: Option<Revision>,
+        help: impl FnOnce(Packer),
+    ) -> Result<Restored, RestoreError<E>> {
         let is_lost =
             scheduled.or(finished).is_some() && museum::strikes(Bug::LoneDeletionUnindexed);
         let finished = finished.filter(|_| !is_lost);
-        let mut state = State::new();
+        let mut store = Self::new();
+        let (mut packer, mut help) = (store.view().packer(), Some(help));
+        let mut state = store.shared.write();
         let mut unsorted = Unsorted::default();
         let mut leased = Vec::new();
         let mut last = (0, -1);
-        let mut packing = Beginning::new();
+        let mut long_rows = LongRows::default();
         for row in rows {
             let row = row.map_err(RestoreError::Source)?;
             let (main, sub) = (row.main, row.sub);
@@ -73,12 +85,24 @@ impl Store {
                 record::parse(&row.key_value).ok_or(RestoreError::Damaged { main, sub })?;
             let location = append(&mut state.arena, &row);
             state.history.push(last, location);
-            state.image_bytes += state.image_row_bytes(location);
+            let image_bytes = state.image_row_bytes(location);
+            state.image_bytes += image_bytes;
             if fields.lease != 0 && !row.tombstone {
                 leased.push((location, LeaseId(fields.lease)));
             }
-            unsorted.push(&row.key_value[fields.key], row.main, location);
-            packing.on_added(&mut state.arena, row.key_value.len());
+            let key = &row.key_value[fields.key];
+            unsorted.push(key, row.main, location);
+            if fields.value.len() >= VALUE_BYTES_MIN {
+                long_rows.link(&mut state.arena, key, location);
+            }
+            if packer::is_behind(&state.arena) {
+                drop(state);
+                if let Some(help) = help.take() {
+                    help(packer.another());
+                }
+                while packer.step() && packer::is_behind(&store.shared.read().arena) {}
+                state = store.shared.write();
+            }
         }
         state.newest = last.0;
         let (rows, prefix_len) = unsorted.finish(&state.arena);
@@ -109,7 +133,8 @@ impl Store {
         }
         let unfinished = number(scheduled).filter(|scheduled| *scheduled > state.compacted);
         let job = unfinished.map(|revision| compact::begin(&mut state, revision, false));
-        let mut store = Self::from_state(state);
+        store.shared.publish(&state);
+        drop(state);
         store.jobs.extend(job);
         Ok((store, attached))
     }
@@ -130,6 +155,20 @@ fn append(arena: &mut Arena, row: &Row) -> Location {
     arena.append(Lane::New, new, encoded.len(), |out| {
         out.extend_from_slice(encoded)
     })
+}
+
+/// The newest long row so far, by the checksum of its key. Packers look for the version before a row long before [`link`]
+/// has made the true chains.
+#[derive(Default)]
+struct LongRows(BTreeMap<u32, Location>);
+
+impl LongRows {
+    fn link(&mut self, arena: &mut Arena, key: &[u8], row: Location) {
+        let earlier = self.0.insert(crc32c::crc32c(key), row);
+        if let Some(earlier) = earlier.filter(|earlier| arena.key(*earlier) == key) {
+            arena.set_previous(row, earlier);
+        }
+    }
 }
 
 /// Rows as they come. Their heads are made while their records are at hand.

@@ -14,7 +14,7 @@ use super::packed::Stored;
 use super::range::{self, Count};
 use super::state::{KeyRange, Shared, State};
 use super::view::View;
-use super::{compare, record};
+use super::{compare, packer, record};
 use crate::error::RequestError;
 use crate::types::{LeaseId, Revision};
 
@@ -29,6 +29,8 @@ pub struct Store {
     pub(super) jobs: VecDeque<Job>,
     /// Whether the last step of a compaction had to wait for a reader.
     pub(super) is_held: bool,
+    /// Whether the last transaction left more unpacked than may be.
+    is_behind: bool,
     /// How it was used; what another store did before it took this one's place is not counted.
     pub(super) counts: Counts,
 }
@@ -42,14 +44,11 @@ impl Default for Store {
 impl Store {
     /// An empty store at revision 1.
     pub fn new() -> Self {
-        Self::from_state(State::new())
-    }
-
-    pub(super) fn from_state(state: State) -> Self {
         Self {
-            shared: Arc::new(Shared::new(state)),
+            shared: Arc::new(Shared::new(State::new())),
             jobs: VecDeque::new(),
             is_held: false,
+            is_behind: false,
             counts: Counts::default(),
         }
     }
@@ -98,6 +97,9 @@ impl Store {
 
     /// Begins a transaction.
     pub fn begin(&mut self) -> WriteTxn<'_> {
+        if std::mem::take(&mut self.is_behind) {
+            packer::catch_up(&self.shared);
+        }
         let before = self.shared.revision();
         WriteTxn {
             shared: &self.shared,
@@ -106,6 +108,7 @@ impl Store {
             changes: 0,
             did: Counts::default(),
             counts: &mut self.counts,
+            is_behind: &mut self.is_behind,
         }
     }
 
@@ -158,6 +161,7 @@ pub struct WriteTxn<'a> {
     did: Counts,
     /// Where that is added at the end.
     counts: &'a mut Counts,
+    is_behind: &'a mut bool,
 }
 
 impl<'a> WriteTxn<'a> {
@@ -263,6 +267,7 @@ impl Drop for WriteTxn<'_> {
             let state = self.state();
             state.revision = revision;
             shared.publish(state);
+            *self.is_behind = packer::is_behind(&state.arena);
         }
     }
 }

@@ -8,6 +8,7 @@ use crate::apply::{self, State};
 use crate::checkpoint::{self, DATABASE, DIRECTORY, SettleError};
 use crate::disk::{Content, Disk, DiskError, DiskErrorKind, DiskFile as _};
 use crate::lease;
+use crate::mvcc::Packer;
 use crate::node::{LogContents, RecoverError, Recovered};
 use crate::wal::{self, Metadata, Repair, Wal, WalError};
 
@@ -45,10 +46,18 @@ pub struct ReadAhead(pub(super) State);
 /// Reads a member's image without its log, so that a driver with threads can read both at the same time. `None` if there is
 /// none, if an image that has arrived may yet take its place, or if it cannot be read: [`Found::recover`] then does so
 /// itself, or says why not.
-pub fn read_ahead<D: Disk>(disk: &mut D, lease: lease::Config) -> Option<ReadAhead> {
+///
+/// Packing takes most of the time of a large image. For such a one `help` gets a packer, which other threads may work with.
+pub fn read_ahead<D: Disk>(
+    disk: &mut D,
+    lease: lease::Config,
+    help: impl FnOnce(Packer),
+) -> Option<ReadAhead> {
     let is_settled = checkpoint::is_settled(disk).ok()?;
     let image = read_image(disk).ok()?.filter(|_| is_settled)?;
-    apply::state_of(image, lease).ok().map(ReadAhead)
+    apply::state_with_help(image, lease, help)
+        .ok()
+        .map(ReadAhead)
 }
 
 /// Why a member's disk cannot be opened.

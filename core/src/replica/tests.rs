@@ -123,7 +123,7 @@ fn what_was_answered_is_there_wherever_the_power_goes() {
         for seed in 0..12 {
             let mut disk = disk.power_loss(&mut Random(seed));
             let place = format!("operation {operation}, seed {seed}, {answered} answered");
-            let ahead = read_ahead(&mut disk, lease::Config::default());
+            let ahead = read_ahead(&mut disk, lease::Config::default(), drop);
             let found = match opened(&disk).unwrap_or_else(|error| panic!("{place}: {error}")) {
                 Opened::Ready(found) => found,
                 Opened::Empty(_) | Opened::Begun(_) => {

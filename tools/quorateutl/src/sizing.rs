@@ -7,7 +7,7 @@ use std::fs::File;
 
 use quorate_core::disk::Content;
 use quorate_core::lease;
-use quorate_core::mvcc::{Store, View};
+use quorate_core::mvcc::{Store, UNPACKED_BYTES_MAX, View};
 use quorate_core::offline::Replay;
 use quorate_core::types::LeaseId;
 use quorate_etcd_cli::cobra::{Arguments, Flag, Kind};
@@ -143,9 +143,11 @@ impl Needed {
         let memory_used = MEMBER_BYTES + taken.memory;
         // The data may grow by half before the next look.
         let grown = taken.image / 2 * 3;
+        // After a start, or a burst of writes.
+        let unpacked = grown.min(UNPACKED_BYTES_MAX as u64);
         Self {
             memory_used,
-            memory: memory_used + LOG_BYTES + taken.memory / 2 + WORK_BYTES,
+            memory: memory_used + LOG_BYTES + taken.memory / 2 + unpacked + WORK_BYTES,
             // The image, the next one beside it, and the log.
             disk: 2 * grown + grown.max(CHECKPOINT_BYTES_MIN) + SEGMENTS * SEGMENT_BYTES,
             quota: (2 * taken.image).div_ceil(GIB).max(QUOTA_MIN / GIB) * GIB,
@@ -290,6 +292,12 @@ mod tests {
         });
         assert_eq!(large.quota, 6 * GIB);
         assert!(large.memory > large.memory_used && large.disk > 9 * GIB);
+    }
+
+    #[test]
+    fn data_that_pack_well_need_room_until_they_are_packed() {
+        let memory = |image| Needed::of(Taken { memory: 0, image }).memory;
+        assert_eq!(memory(30 * GIB) - memory(0), UNPACKED_BYTES_MAX as u64);
     }
 
     #[test]

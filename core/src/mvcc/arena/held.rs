@@ -1,21 +1,21 @@
 //! Rows of the history that are looked at without the lock.
 //!
-//! What was written together lies side by side: to take hold of a thousand rows is to copy their headers and to count one
-//! reference a chunk. A reader of everything thus hardly ever has the lock, and whoever writes does not wait for it.
+//! What was written together lies side by side: to take hold of a thousand rows is to copy their headers and to count
+//! references. A reader of everything thus hardly ever has the lock, and whoever writes does not wait for it.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::{Arena, Data, Header, Location};
-use crate::mvcc::packed::{Dictionary, Stored};
+use crate::mvcc::compression::Base;
+use crate::mvcc::packed::Stored;
 
 /// Rows as they were under the lock.
 #[derive(Debug)]
 pub(in crate::mvcc) struct Held {
     rows: Vec<Location>,
     runs: Vec<Run>,
-    dictionaries: Vec<Arc<Dictionary>>,
 }
 
 /// Rows of one chunk, in the order of their slots. There may be others between them.
@@ -25,6 +25,7 @@ struct Run {
     first_slot: usize,
     /// From the first row to the last.
     headers: Vec<Header>,
+    bases: Vec<Option<Arc<Base>>>,
     main_base: i64,
     /// Of all those headers.
     bytes: Bytes,
@@ -49,11 +50,7 @@ impl Arena {
             one.chunk() == next.chunk() && one.slot() < next.slot()
         };
         let runs = rows.chunk_by(follows).map(|run| self.run(run)).collect();
-        Held {
-            rows,
-            runs,
-            dictionaries: self.dictionaries.clone(),
-        }
+        Held { rows, runs }
     }
 
     fn run(&self, rows: &[Location]) -> Run {
@@ -63,7 +60,9 @@ impl Arena {
             chunk.range(first.slot()).start,
             chunk.range(last.slot()).end,
         );
+        let bases = chunk.bases.iter().take(last.slot() + 1).skip(first.slot());
         Run {
+            bases: bases.cloned().collect(),
             rows: rows.len(),
             first_slot: first.slot(),
             headers: chunk.headers[first.slot()..=last.slot()].to_vec(),
@@ -91,12 +90,12 @@ impl Held {
             .iter()
             .flat_map(|run| std::iter::repeat_n(run, run.rows));
         runs.zip(&self.rows)
-            .map(|(run, location)| run.row(*location, &self.dictionaries))
+            .map(|(run, location)| run.row(*location))
     }
 }
 
 impl Run {
-    fn row(&self, location: Location, dictionaries: &[Arc<Dictionary>]) -> HeldRow {
+    fn row(&self, location: Location) -> HeldRow {
         let at = location.slot() - self.first_slot;
         let header = &self.headers[at];
         let end = self.headers.get(at + 1).map_or(self.end, Header::offset);
@@ -107,7 +106,10 @@ impl Run {
             location,
             main: self.main_base + i64::from(header.main),
             sub: header.sub(),
-            record: Stored::of(bytes, header.is_packed(), dictionaries),
+            record: Stored {
+                bytes,
+                base: self.bases.get(at).cloned().flatten(),
+            },
         }
     }
 }

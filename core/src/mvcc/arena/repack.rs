@@ -3,32 +3,45 @@
 //! Meanwhile the chunk may have gone, with a compaction or with the whole store. It is known by its bytes, which stay where
 //! they are as long as they are held.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{Arena, Data, Header, Lane, PACKED};
-use crate::mvcc::packed::Dictionary;
+use super::{Arena, Chunk, Data, Header, Lane, REMOVED};
+use crate::mvcc::compression::{Base, Dictionary};
 
 /// A sealed chunk whose records are to be packed.
 #[derive(Debug)]
 pub(in crate::mvcc) struct Unpacked {
-    pub(in crate::mvcc) number: usize,
-    pub(in crate::mvcc) bytes: Bytes,
-    /// Where each record begins, and whether it is packed already.
-    offsets: Vec<u32>,
-    /// The number that a new dictionary would get.
-    pub(in crate::mvcc) next_dictionary: usize,
+    number: usize,
+    bytes: Bytes,
+    rows: Vec<(Range<usize>, Form)>,
+    /// What new bases are compressed with.
+    pub(in crate::mvcc) dictionary: Option<Arc<Dictionary>>,
+}
+
+/// What a record of such a chunk is.
+#[derive(Debug)]
+pub(in crate::mvcc) enum Form {
+    /// Garbage.
+    Removed,
+    Packed(Arc<Base>),
+    Plain(Earlier),
+}
+
+/// Where the base is of the version before a row. It is only a hint: a difference from any base is right.
+#[derive(Debug)]
+pub(in crate::mvcc) enum Earlier {
+    /// That version is in the same chunk.
+    Slot(usize),
+    Elsewhere(Option<Arc<Base>>),
 }
 
 impl Unpacked {
-    /// The records, each with whether it is packed already.
-    pub(in crate::mvcc) fn records(&self) -> impl Iterator<Item = (&[u8], bool)> {
-        let start = |offset: &u32| (offset & !PACKED) as usize;
-        let ends = self.offsets.iter().skip(1).map(start);
-        let ends = ends.chain([self.bytes.len()]);
-        (self.offsets.iter().zip(ends))
-            .map(move |(offset, end)| (&self.bytes[start(offset)..end], offset & PACKED != 0))
+    pub(in crate::mvcc) fn records(&self) -> impl Iterator<Item = (&[u8], &Form)> {
+        let rows = self.rows.iter();
+        rows.map(|(range, form)| (&self.bytes[range.clone()], form))
     }
 }
 
@@ -37,15 +50,23 @@ impl Unpacked {
 pub(in crate::mvcc) struct Repacked {
     pub(in crate::mvcc) bytes: Vec<u8>,
     offsets: Vec<u32>,
+    bases: Vec<Option<Arc<Base>>>,
 }
 
 impl Repacked {
     /// Notes the record that was appended from here on; `None` if offsets do not reach so far.
-    pub(in crate::mvcc) fn note(&mut self, start: usize, is_packed: bool) -> Option<()> {
-        let offset = u32::try_from(start).ok().filter(|it| it & PACKED == 0)?;
-        self.offsets
-            .push(offset | if is_packed { PACKED } else { 0 });
+    pub(in crate::mvcc) fn note(&mut self, start: usize, base: Option<Arc<Base>>) -> Option<()> {
+        let offset = u32::try_from(start).ok().filter(|it| it & REMOVED == 0)?;
+        self.offsets.push(offset);
+        self.bases.push(base);
         Some(())
+    }
+
+    pub(in crate::mvcc) fn base_of(&self, earlier: &Earlier) -> Option<Arc<Base>> {
+        match earlier {
+            Earlier::Slot(slot) => self.bases.get(*slot)?.clone(),
+            Earlier::Elsewhere(base) => base.clone(),
+        }
     }
 }
 
@@ -66,9 +87,10 @@ impl Arena {
         if self.unpacked.len() <= newest {
             return Next::Nothing;
         }
-        let Some(number) = self.unpacked.pop_front() else {
+        let Some((number, len)) = self.unpacked.pop_front() else {
             return Next::Nothing;
         };
+        self.unpacked_bytes -= len;
         // Its place may have been taken by one that is still filled, which will come again.
         let Some(chunk) = &self.chunks[number] else {
             return Next::Skipped;
@@ -77,17 +99,41 @@ impl Arena {
             return Next::Skipped;
         };
         let wants = |(slot, header): (usize, &Header)| {
-            !header.is_packed() && chunk.range(slot).len() >= len_min
+            chunk.range(slot).len() >= len_min && !header.is_removed() && chunk.base(slot).is_none()
         };
         if !chunk.headers.iter().enumerate().any(wants) {
             return Next::Skipped;
         }
+        let row = |slot| (chunk.range(slot), self.form(chunk, number, slot));
         Next::Chunk(Unpacked {
             number,
             bytes: bytes.clone(),
-            offsets: chunk.headers.iter().map(|header| header.offset).collect(),
-            next_dictionary: self.dictionaries.len(),
+            rows: (0..chunk.headers.len()).map(row).collect(),
+            dictionary: self.dictionary.clone(),
         })
+    }
+
+    fn form(&self, chunk: &Chunk, number: usize, slot: usize) -> Form {
+        let header = &chunk.headers[slot];
+        if header.is_removed() {
+            return Form::Removed;
+        }
+        if let Some(base) = chunk.base(slot) {
+            return Form::Packed(Arc::clone(base));
+        }
+        let previous = header.previous;
+        if previous.chunk() == number {
+            return Form::Plain(Earlier::Slot(previous.slot()));
+        }
+        // A row that a compaction is about to remove may point to one that is gone.
+        let other = self.chunks.get(previous.chunk()).and_then(Option::as_ref);
+        let base = other.and_then(|other| other.base(previous.slot()));
+        Form::Plain(Earlier::Elsewhere(base.cloned()))
+    }
+
+    /// Bytes of the sealed chunks that were not looked at yet.
+    pub(in crate::mvcc) fn unpacked_bytes(&self) -> usize {
+        self.unpacked_bytes
     }
 
     /// Seals the chunks that are being filled.
@@ -97,40 +143,26 @@ impl Arena {
         }
     }
 
-    /// Puts the packed records in the place of a chunk, if that is still the one that they were made from. They are
-    /// opened with this dictionary; if the arena has another one by that number, nothing is done and the answer is false.
-    pub(in crate::mvcc) fn repack(
-        &mut self,
-        old: &Unpacked,
-        new: Repacked,
-        dictionary: &Arc<Dictionary>,
-    ) -> bool {
-        let number = usize::from(dictionary.number);
-        match self.dictionaries.get(number) {
-            // The first is empty everywhere.
-            Some(known) if number == 0 || Arc::ptr_eq(known, dictionary) => {}
-            None if number == self.dictionaries.len() => {
-                self.dictionaries.push(Arc::clone(dictionary));
-            }
-            _ => return false,
-        }
+    /// Puts the packed records in the place of a chunk, if that is still the one that they were made from.
+    pub(in crate::mvcc) fn repack(&mut self, old: &Unpacked, new: Repacked) {
         let Some(Some(chunk)) = self.chunks.get_mut(old.number) else {
-            return true;
+            return;
         };
         // While `old` keeps those bytes no others can be at their address.
         let is_same = matches!(&chunk.data, Data::Sealed(bytes)
             if bytes.as_ptr() == old.bytes.as_ptr() && bytes.len() == old.bytes.len());
         if !is_same || chunk.headers.len() != new.offsets.len() {
-            return true;
+            return;
         }
         // What a compaction has counted of it so far, in the new measure.
         let kept = chunk.kept_bytes as u128 * new.bytes.len() as u128 / old.bytes.len() as u128;
         chunk.kept_bytes = usize::try_from(kept).expect("not more than there is");
-        for (header, offset) in chunk.headers.iter_mut().zip(new.offsets) {
-            header.offset = offset;
+        chunk.bases = Vec::with_capacity(new.bases.len());
+        for ((header, offset), base) in chunk.headers.iter_mut().zip(new.offsets).zip(new.bases) {
+            header.offset = offset | header.offset & REMOVED;
+            chunk.bases.push(base.filter(|_| !header.is_removed()));
         }
         chunk.data = Data::Sealed(Bytes::from(new.bytes));
         self.has_packed = true;
-        true
     }
 }

@@ -2,6 +2,7 @@
 
 mod concurrency;
 mod model;
+mod packing;
 mod properties;
 mod rules;
 

@@ -441,51 +441,6 @@ fn a_compaction_says_that_it_waits_for_a_reader() {
 }
 
 #[test]
-fn packed_rows_take_less_memory_and_answer_the_same() {
-    let mut store = Store::new();
-    let value = |key: usize, round: usize| format!("{key}-{round}-").repeat(50);
-    for round in 0..20 {
-        for key in 0..40 {
-            put(&mut store, &format!("key-{key}"), &value(key, round));
-        }
-    }
-    let view = store.view();
-    let all = || (view.history((0, 0), usize::MAX), view.hash_kv(Revision(0)));
-    let (before, answers) = (view.memory_bytes(), all());
-    let mut packer = view.packer();
-    while packer.step() {}
-    assert!(
-        view.memory_bytes() * 3 < before,
-        "{} of {before}",
-        view.memory_bytes()
-    );
-    assert_eq!(all(), answers);
-    compact_fully(&mut store, 801);
-    store.check();
-    let newest = view.range(&range(b"\0", b"\0")).expect("readable").kvs;
-    assert_eq!(newest.len(), 40);
-    for kv in newest {
-        let key = String::from_utf8_lossy(&kv.key)[4..]
-            .parse()
-            .expect("a number");
-        assert_eq!(kv.value, value(key, 19));
-    }
-}
-
-#[test]
-fn a_store_begins_with_its_rows_packed_if_they_are_many() {
-    let mut store = Store::new();
-    for key in 0..200 {
-        put(&mut store, &format!("key-{key}"), &"value ".repeat(30));
-    }
-    let rows = store.view().history((0, 0), usize::MAX);
-    let restored = restored(rows.clone(), None, None);
-    let (before, after) = (store.view().memory_bytes(), restored.view().memory_bytes());
-    assert!(after * 2 < before, "{after} of {before}");
-    assert_eq!(restored.view().history((0, 0), usize::MAX), rows);
-}
-
-#[test]
 fn a_restored_store_finds_keys_of_every_length() {
     let mut store = Store::new();
     let beginnings = [

@@ -1,0 +1,162 @@
+//! The two ways in which a value becomes shorter, both by zstd: with a dictionary, which makes it a [`Base`], and as its
+//! difference from a base.
+//!
+//! A difference always leads to a base, never to another difference: any version of a key opens in two steps.
+
+use std::cell::RefCell;
+use std::fmt;
+use std::io::Cursor;
+use std::sync::Arc;
+use std::thread::LocalKey;
+
+use zstd_safe::{CCtx, CDict, DCtx, DDict, SafeResult};
+
+/// Compressing harder than this takes longer and gains next to nothing.
+const LEVEL: i32 = 3;
+/// Enough to find what two short values share. Its tables are too small for longer ones.
+const QUICK_LEVEL: i32 = 1;
+const QUICK_BYTES_MAX: usize = 64 << 10;
+
+thread_local! {
+    /// A context is larger than most values: it is made once a thread.
+    static OF_BASES: RefCell<DCtx<'static>> = RefCell::new(DCtx::create());
+    /// Another one, since zstd takes a slower way whenever a context comes back to a dictionary.
+    static OF_DIFFERENCES: RefCell<DCtx<'static>> = RefCell::new(DCtx::create());
+}
+
+/// What many values have in common, by which each of them becomes shorter.
+pub(super) struct Dictionary {
+    coder: CDict<'static>,
+    /// Lives as long as any base that needs it.
+    decoder: Arc<DDict<'static>>,
+}
+
+impl Dictionary {
+    /// `None` if zstd can make nothing of this content.
+    pub(super) fn new(content: &[u8]) -> Option<Self> {
+        Some(Self {
+            coder: CDict::try_create(content, LEVEL)?,
+            decoder: Arc::new(DDict::try_create(content)?),
+        })
+    }
+}
+
+/// A whole value, compressed. It lives as long as any row that is told by it, whether or not its own row is compacted.
+pub(super) struct Base {
+    compressed: Box<[u8]>,
+    value_len: usize,
+    decoder: Option<Arc<DDict<'static>>>,
+}
+
+impl Base {
+    pub(super) fn compressed_len(&self) -> usize {
+        self.compressed.len()
+    }
+
+    pub(super) fn value_len(&self) -> usize {
+        self.value_len
+    }
+
+    /// Appends the value; `out` has room for it.
+    pub(super) fn append_to(&self, out: &mut Vec<u8>) {
+        decompress(&OF_BASES, out, |context, rest| match &self.decoder {
+            Some(decoder) => context.decompress_using_ddict(rest, &self.compressed, decoder),
+            None => context.decompress(rest, &self.compressed),
+        });
+    }
+
+    /// The value, to make and apply differences with.
+    pub(super) fn open(&self) -> OpenBase {
+        let mut content = Vec::with_capacity(1 + self.value_len);
+        // Whatever a user's value begins with, zstd must not take it for a dictionary in its own format.
+        content.push(0);
+        self.append_to(&mut content);
+        OpenBase(content)
+    }
+}
+
+/// The value of a base.
+pub(super) struct OpenBase(Vec<u8>);
+
+impl OpenBase {
+    /// Appends the value that differs from this one so; `out` has room for it.
+    pub(super) fn append_with(&self, difference: &[u8], out: &mut Vec<u8>) {
+        decompress(&OF_DIFFERENCES, out, |context, rest| {
+            context.decompress_using_dict(rest, difference, &self.0)
+        });
+    }
+}
+
+fn decompress(
+    context: &'static LocalKey<RefCell<DCtx<'static>>>,
+    out: &mut Vec<u8>,
+    call: impl FnOnce(&mut DCtx<'static>, &mut Cursor<&mut Vec<u8>>) -> SafeResult,
+) {
+    let end = out.len() as u64;
+    let mut rest = Cursor::new(out);
+    rest.set_position(end);
+    let opened = context.with_borrow_mut(|context| call(context, &mut rest));
+    opened.expect("a packed value opens");
+}
+
+/// Makes bases and differences.
+#[derive(Default)]
+pub(super) struct Compressor {
+    context: CCtx<'static>,
+    /// Room for a compressed value.
+    room: Vec<u8>,
+}
+
+impl Compressor {
+    pub(super) fn base(&mut self, value: &[u8], dictionary: Option<&Dictionary>) -> Base {
+        let compressed = self.compress(value, |context, room| match dictionary {
+            Some(dictionary) => context.compress_using_cdict(room, value, &dictionary.coder),
+            None => context.compress(room, value, LEVEL),
+        });
+        Base {
+            compressed: compressed.into(),
+            value_len: value.len(),
+            decoder: dictionary.map(|dictionary| Arc::clone(&dictionary.decoder)),
+        }
+    }
+
+    /// How a value differs from a base; never empty.
+    pub(super) fn difference(&mut self, value: &[u8], base: &OpenBase) -> &[u8] {
+        let level = match value.len() {
+            ..=QUICK_BYTES_MAX => QUICK_LEVEL,
+            _ => LEVEL,
+        };
+        self.compress(value, |context, room| {
+            context.compress_using_dict(room, value, &base.0, level)
+        })
+    }
+
+    fn compress(
+        &mut self,
+        value: &[u8],
+        call: impl FnOnce(&mut CCtx<'static>, &mut Vec<u8>) -> SafeResult,
+    ) -> &[u8] {
+        self.room.clear();
+        self.room.reserve(zstd_safe::compress_bound(value.len()));
+        call(&mut self.context, &mut self.room).expect("there is room for any value");
+        &self.room
+    }
+}
+
+impl fmt::Debug for Dictionary {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str("Dictionary")
+    }
+}
+
+impl fmt::Debug for Base {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "Base({} of {})", self.compressed.len(), self.value_len)
+    }
+}
+
+impl fmt::Debug for Compressor {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str("Compressor")
+    }
+}
