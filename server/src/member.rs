@@ -31,7 +31,7 @@ use crate::driver::consensus::{Consensus, Exits};
 use crate::driver::packing::Packing;
 use crate::driver::peers::Peers;
 use crate::driver::snapshots::Intake;
-use crate::driver::stepwise::Stepwise;
+use crate::driver::stepwise::{Cancel, Stepwise};
 use crate::driver::{checkpointer, log_writer, snapshots};
 use crate::event_loop::{EventLoop, LoopParts};
 use crate::host::{self, SharedDisk, Thread};
@@ -100,6 +100,8 @@ struct Driver {
     checkpoints: Arc<Queue<checkpointer::Work>>,
     arrivals: Arc<Queue<snapshots::Work>>,
     packing: Arc<Queue<Infallible>>,
+    /// A checkpoint of gigabytes takes longer than a member may take to stop.
+    cancel_checkpoint: Cancel,
     /// In the order in which they end.
     consensus: Thread,
     log_thread: Thread,
@@ -338,6 +340,7 @@ impl Driver {
             state,
             transport: links.transport,
         };
+        let cancel_checkpoint = checkpointer.disk.cancel.clone();
         let disk = Stepwise::new(disk);
         let store = snapshots::Store::new(disk, Arc::clone(&inbox), links.lease, metrics);
         let arrivals = links.arrivals;
@@ -355,6 +358,7 @@ impl Driver {
             checkpoints,
             arrivals,
             packing,
+            cancel_checkpoint,
             consensus,
             log_thread,
             checkpoint_thread,
@@ -366,6 +370,7 @@ impl Driver {
     async fn close(self) {
         self.inbox.close();
         self.consensus.join().await;
+        self.cancel_checkpoint.set();
         self.checkpoints.close();
         self.arrivals.close();
         self.log.close();

@@ -11,6 +11,7 @@ use quorate_net::peer::Transport;
 use quorate_proto::raftpb::Message;
 use tracing::{error, info};
 
+use super::stepwise::Stepwise;
 use crate::host::{SharedDisk, Worker};
 use crate::queue::Queue;
 use crate::rank::Rank;
@@ -34,7 +35,7 @@ pub(crate) enum Work {
 #[derive(Debug)]
 pub(crate) struct Checkpointer<D> {
     /// Where images go.
-    pub(crate) disk: D,
+    pub(crate) disk: Stepwise<D>,
     /// Told of each image.
     pub(crate) inbox: Arc<Queue<Input>>,
     /// Shows the newest one.
@@ -100,6 +101,9 @@ impl<D: SharedDisk> Checkpointer<D> {
                     bytes: done.bytes,
                     hash: done.hash,
                 });
+            }
+            Err(error) if self.disk.cancel.is_set() => {
+                info!(index = index.0, error = %error, "gave up a checkpoint; the log holds everything");
             }
             Err(error) => error!(index = index.0, error = %error, "cannot write a checkpoint"),
         }

@@ -4,10 +4,11 @@
 //! through this disk becomes durable in small steps. It never changes what is written.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use bytes::Bytes;
-use quorate_core::disk::{Content, Disk, DiskError, DiskFile};
+use quorate_core::disk::{Content, Disk, DiskError, DiskErrorKind, DiskFile};
 
 use crate::metrics::Metrics;
 
@@ -20,6 +21,22 @@ pub(crate) struct Stepwise<D> {
     disk: D,
     /// Told how long each step took.
     metrics: Option<Arc<Metrics>>,
+    /// Ends the work on all of its files at their next step.
+    pub(crate) cancel: Cancel,
+}
+
+/// Tells long work that nobody waits for it any more.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Cancel(Arc<AtomicBool>);
+
+impl Cancel {
+    pub(crate) fn set(&self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_set(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
+    }
 }
 
 /// A file of it.
@@ -28,25 +45,35 @@ pub(crate) struct StepwiseFile<F> {
     file: F,
     /// Bytes written since the last step.
     unsynced: u64,
+    path: String,
+    cancel: Cancel,
     metrics: Option<Arc<Metrics>>,
 }
 
 impl<D> Stepwise<D> {
     pub(crate) fn new(disk: D) -> Self {
-        let metrics = None;
-        Self { disk, metrics }
+        Self {
+            disk,
+            metrics: None,
+            cancel: Cancel::default(),
+        }
     }
 
     /// A disk for images, whose steps are what etcd calls commits of its backend: little is written, and then durable.
     pub(crate) fn measured(disk: D, metrics: Arc<Metrics>) -> Self {
         let metrics = Some(metrics);
-        Self { disk, metrics }
+        Self {
+            metrics,
+            ..Self::new(disk)
+        }
     }
 
-    fn file<F>(&self, file: F) -> StepwiseFile<F> {
+    fn file<F>(&self, path: &str, file: F) -> StepwiseFile<F> {
         StepwiseFile {
             file,
             unsynced: 0,
+            path: path.to_owned(),
+            cancel: self.cancel.clone(),
             metrics: self.metrics.clone(),
         }
     }
@@ -64,6 +91,14 @@ impl<F: DiskFile> StepwiseFile<F> {
     fn on_written(&mut self, bytes: u64) -> Result<(), DiskError> {
         self.unsynced += bytes;
         if self.unsynced >= STEP_BYTES {
+            if self.cancel.is_set() {
+                return Err(DiskError {
+                    operation: "write",
+                    path: self.path.clone(),
+                    kind: DiskErrorKind::Failed,
+                    message: "the member stops".to_owned(),
+                });
+            }
             self.sync()?;
         }
         Ok(())
@@ -83,7 +118,7 @@ impl<D: Disk> Disk for Stepwise<D> {
 
     fn create(&mut self, path: &str, length: u64) -> Result<Self::File, DiskError> {
         let file = self.disk.create(path, 0)?;
-        let mut file = self.file(file);
+        let mut file = self.file(path, file);
         if let Err(error) = file.truncate(length) {
             // Not half a file in the way, least of all on a full disk. It matters little if this fails too.
             let _ = self.disk.remove(path);
@@ -94,7 +129,7 @@ impl<D: Disk> Disk for Stepwise<D> {
 
     fn open(&mut self, path: &str) -> Result<Self::File, DiskError> {
         let file = self.disk.open(path)?;
-        Ok(self.file(file))
+        Ok(self.file(path, file))
     }
 
     fn rename(&mut self, from: &str, to: &str) -> Result<(), DiskError> {
@@ -157,6 +192,16 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let disk = MmapDisk::open(directory.path().join("data")).unwrap();
         (directory, Stepwise::new(disk))
+    }
+
+    #[test]
+    fn cancelled_work_ends_with_its_step() {
+        let (_directory, mut disk) = disk();
+        let mut file = disk.create("file", STEP_BYTES).unwrap();
+        disk.cancel.set();
+        let error = file.truncate(100 * STEP_BYTES).unwrap_err();
+        assert_eq!(error.to_string(), "write file: the member stops");
+        assert_eq!(file.length(), 2 * STEP_BYTES);
     }
 
     #[test]
