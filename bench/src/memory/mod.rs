@@ -1,10 +1,12 @@
 //! What a byte of Kubernetes objects costs in memory and on the disk, and how long a read takes, over the size of the data.
 //!
 //! Pods are created and then updated some times, part after part, in both servers alike. After each part both are
-//! measured at rest, and every value that is read is compared with the one that was written.
+//! measured at rest, and every value that is read is compared with the one that was written. In the end both are killed, and
+//! measured once more after their restart.
 
 pub(crate) mod objects;
 mod parts;
+mod peak;
 mod plot;
 mod wire;
 
@@ -23,6 +25,7 @@ use tonic::transport::Channel;
 use crate::cluster::Cluster;
 use crate::compare::process::resident_bytes;
 use objects::{Objects, PODS_PER_NODE};
+use peak::Peak;
 
 /// What to measure.
 #[derive(Args)]
@@ -30,9 +33,9 @@ pub(crate) struct Options {
     /// Quorate's server.
     #[arg(long, default_value = "target/release/quorate")]
     ours: PathBuf,
-    /// etcd's server.
+    /// etcd's server; without it Quorate is measured alone.
     #[arg(long)]
-    etcd: PathBuf,
+    etcd: Option<PathBuf>,
     /// Pods in the end, of 15 KB each.
     #[arg(long, default_value_t = 20_000, value_parser = clap::value_parser!(u64).range(1..))]
     pods: u64,
@@ -58,21 +61,25 @@ const WRITERS: u64 = 32;
 /// Reads of each kind at each size.
 const READS: u64 = 2_000;
 /// A server is at rest when its memory has not become less for so long.
-const REST: Duration = Duration::from_secs(2);
-/// How long it may take to come to rest.
-const PATIENCE: Duration = Duration::from_secs(120);
+const REST: Duration = Duration::from_secs(5);
+/// How long it may take to start, or to come to rest.
+const PATIENCE: Duration = Duration::from_secs(1200);
 
 /// A server at one size.
 #[derive(Clone, Copy, Debug, serde::Serialize)]
 struct Figures {
     /// Memory of the process without mapped files.
     own_bytes: u64,
+    /// The most of that since the process began.
+    peak_bytes: u64,
     /// With the pages of files that it has mapped.
     resident_bytes: u64,
     disk_bytes: u64,
     newest_us: Delay,
     oldest_us: Delay,
     hash_ms: u64,
+    /// Until the first read, if it was killed just before.
+    restart_ms: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, serde::Serialize)]
@@ -87,7 +94,7 @@ struct Point {
     /// Keys and values that were written.
     stored_bytes: u64,
     ours: Figures,
-    etcd: Figures,
+    etcd: Option<Figures>,
 }
 
 struct Subject {
@@ -95,6 +102,7 @@ struct Subject {
     cluster: Cluster,
     directory: PathBuf,
     client: KvClient<Channel>,
+    peak: Peak,
     /// The revision of each version of each pod.
     revisions: Vec<Vec<i64>>,
 }
@@ -103,7 +111,7 @@ struct Subject {
 pub(crate) async fn run(options: &Options) -> Result<bool, String> {
     let temporary = std::env::temp_dir().join(format!("quorate-memory-{}", std::process::id()));
     let directory = options.directory.clone().unwrap_or(temporary);
-    let outcome = measure(options, &directory).await;
+    let outcome = measure(options, &directory, true).await;
     let _ = std::fs::remove_dir_all(&directory);
     plot::store(&options.output, &outcome?)?;
     Ok(true)
@@ -125,7 +133,7 @@ pub(crate) async fn a_byte(
 ) -> Result<[AByte; 2], String> {
     let options = Options {
         ours: ours.to_path_buf(),
-        etcd: etcd.to_path_buf(),
+        etcd: Some(etcd.to_path_buf()),
         pods,
         updates: 5,
         points: 1,
@@ -133,43 +141,64 @@ pub(crate) async fn a_byte(
         output: PathBuf::new(),
         directory: None,
     };
-    let points = measure(&options, directory).await?;
+    let points = measure(&options, directory, false).await?;
     let point = points.last().ok_or("nothing was measured")?;
-    Ok([point.ours, point.etcd].map(|figures| AByte {
+    let etcd = point.etcd.ok_or("etcd was not measured")?;
+    Ok([point.ours, etcd].map(|figures| AByte {
         memory: figures.resident_bytes as f64 / point.stored_bytes as f64,
         disk: figures.disk_bytes as f64 / point.stored_bytes as f64,
     }))
 }
 
-async fn measure(options: &Options, directory: &Path) -> Result<Vec<Point>, String> {
-    let mut ours = start("quorate", &options.ours, directory).await?;
-    let mut etcd = start("etcd", &options.etcd, directory).await?;
+async fn measure(
+    options: &Options,
+    directory: &Path,
+    restarts: bool,
+) -> Result<Vec<Point>, String> {
+    let mut subjects = vec![start("quorate", &options.ours, directory).await?];
+    if let Some(etcd) = &options.etcd {
+        subjects.push(start("etcd", etcd, directory).await?);
+    }
     let objects = Objects { seed: options.seed };
     let mut stored_bytes = 0;
     let mut points = Vec::new();
     let mut first = 0;
     for number in 1..=options.points {
         let end = options.pods * number / options.points;
-        let written = [
-            ours.write(objects, first..end, options.updates).await?,
-            etcd.write(objects, first..end, options.updates).await?,
-        ];
+        let mut written = 0;
+        for subject in &mut subjects {
+            written = subject.write(objects, first..end, options.updates).await?;
+        }
         first = end;
-        stored_bytes += written[0];
-        let point = Point {
-            stored_bytes,
-            ours: ours.figures(objects).await?,
-            etcd: etcd.figures(objects).await?,
-        };
-        eprintln!(
-            "{:.2} GB: {:?}\n         {:?}",
-            stored_bytes as f64 / 1e9,
-            point.ours,
-            point.etcd
-        );
-        points.push(point);
+        stored_bytes += written;
+        let at_rest = async |subject: &mut Subject| subject.figures(objects).await;
+        points.push(point(stored_bytes, &mut subjects, at_rest).await?);
+    }
+    if restarts {
+        let restarted = async |subject: &mut Subject| subject.figures_after_restart(objects).await;
+        points.push(point(stored_bytes, &mut subjects, restarted).await?);
     }
     Ok(points)
+}
+
+/// Measures each server in turn; ours is the first.
+async fn point(
+    stored_bytes: u64,
+    subjects: &mut [Subject],
+    measure: impl AsyncFn(&mut Subject) -> Result<Figures, String>,
+) -> Result<Point, String> {
+    let mut all = Vec::new();
+    for subject in subjects {
+        let figures = measure(subject).await?;
+        let gigabytes = stored_bytes as f64 / 1e9;
+        eprintln!("{gigabytes:.2} GB, {}: {figures:?}", subject.name);
+        all.push(figures);
+    }
+    Ok(Point {
+        stored_bytes,
+        ours: all[0],
+        etcd: all.get(1).copied(),
+    })
 }
 
 async fn start(name: &'static str, binary: &Path, directory: &Path) -> Result<Subject, String> {
@@ -178,20 +207,31 @@ async fn start(name: &'static str, binary: &Path, directory: &Path) -> Result<Su
         .map_err(|error| format!("{}: {error}", directory.display()))?;
     let flags = ["--quota-backend-bytes=68719476736", "--log-level=error"].map(String::from);
     let mut cluster = Cluster::new(binary, &directory, 1, &flags)?;
+    let (client, peak) = serve(name, &mut cluster).await?;
+    Ok(Subject {
+        name,
+        cluster,
+        directory,
+        client,
+        peak,
+        revisions: Vec::new(),
+    })
+}
+
+/// Starts the process, and waits for its first read.
+async fn serve(name: &str, cluster: &mut Cluster) -> Result<(KvClient<Channel>, Peak), String> {
     cluster.start(0)?;
+    let peak = Peak::of(cluster.process_id(0).expect("just started"));
     let url = cluster.client_urls()[0].clone();
     let began = Instant::now();
     loop {
         if let Ok(client) = KvClient::connect(url.clone()).await
             && { client.clone() }.range(get("/", 0)).await.is_ok()
         {
-            return Ok(Subject {
-                name,
-                cluster,
-                directory,
-                client,
-                revisions: Vec::new(),
-            });
+            return Ok((client, peak));
+        }
+        if let Some((_, why)) = cluster.died() {
+            return Err(format!("{name} has ended: {why}"));
         }
         if began.elapsed() > PATIENCE {
             return Err(format!("{name} does not answer at {url}"));
@@ -272,6 +312,17 @@ impl Subject {
         Ok(bytes)
     }
 
+    /// What it costs once it was killed and has started again.
+    async fn figures_after_restart(&mut self, objects: Objects) -> Result<Figures, String> {
+        self.cluster.kill(0);
+        let began = Instant::now();
+        (self.client, self.peak) = serve(self.name, &mut self.cluster).await?;
+        Ok(Figures {
+            restart_ms: Some(began.elapsed().as_millis() as u64),
+            ..self.figures(objects).await?
+        })
+    }
+
     /// What it costs at rest.
     async fn figures(&mut self, objects: Objects) -> Result<Figures, String> {
         let process = self.cluster.process_id(0);
@@ -290,6 +341,8 @@ impl Subject {
         let oldest_us = self.read(objects, true).await?;
         Ok(Figures {
             own_bytes,
+            peak_bytes: self.peak.bytes().max(own_bytes),
+            restart_ms: None,
             resident_bytes,
             disk_bytes: disk_bytes(&self.directory),
             newest_us,

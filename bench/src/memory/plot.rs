@@ -8,13 +8,14 @@ use plotters::prelude::*;
 
 use super::{Figures, Point};
 
-const OURS: RGBColor = RGBColor(46, 125, 50);
-const OURS_OLD: RGBColor = RGBColor(150, 190, 152);
-const ETCD: RGBColor = RGBColor(69, 90, 200);
-const ETCD_OLD: RGBColor = RGBColor(162, 172, 227);
+/// Each server with its colours, for the first and the second line of a panel.
+const SERVERS: [(&str, [RGBColor; 2]); 2] = [
+    ("Quorate", [RGBColor(46, 125, 50), RGBColor(150, 190, 152)]),
+    ("etcd", [RGBColor(69, 90, 200), RGBColor(162, 172, 227)]),
+];
 
-/// A line of the chart: its name, its colour, and what it shows of a point.
-type Line<'a> = (&'a str, RGBColor, &'a dyn Fn(&Point) -> f64);
+/// What a panel shows of each server, with its name.
+type Line = (&'static str, fn(&Figures) -> f64);
 
 /// Prints the table, and leaves table, figures and chart.
 pub(super) fn store(output: &Path, points: &[Point]) -> Result<(), String> {
@@ -33,17 +34,19 @@ pub(super) fn store(output: &Path, points: &[Point]) -> Result<(), String> {
 
 fn table(points: &[Point]) -> String {
     let mut text = String::from(
-        "| stored | server | own memory a byte | with mapped files | disk a byte | newest: p50, p99 | oldest: p50, p99 | HashKV |\n\
-         |--:|---|--:|--:|--:|--:|--:|--:|\n",
+        "| stored | server | own memory a byte | at its peak | with mapped files | disk a byte | newest: p50, p99 | oldest: p50, p99 | HashKV | restart |\n\
+         |--:|---|--:|--:|--:|--:|--:|--:|--:|--:|\n",
     );
     for point in points {
-        for (name, of) in [("quorate", &point.ours), ("etcd", &point.etcd)] {
+        for (name, of) in [("quorate", Some(point.ours)), ("etcd", point.etcd)] {
+            let Some(of) = of else { continue };
             let ratio = |bytes: u64| bytes as f64 / point.stored_bytes as f64;
             let _ = writeln!(
                 text,
-                "| {:.2} GB | {name} | {:.3} | {:.3} | {:.3} | {}, {} µs | {}, {} µs | {} ms |",
+                "| {:.2} GB | {name} | {:.3} | {:.3} | {:.3} | {:.3} | {}, {} µs | {}, {} µs | {} ms | {} |",
                 point.stored_bytes as f64 / 1e9,
                 ratio(of.own_bytes),
+                ratio(of.peak_bytes),
                 ratio(of.resident_bytes),
                 ratio(of.disk_bytes),
                 of.newest_us.p50,
@@ -51,47 +54,45 @@ fn table(points: &[Point]) -> String {
                 of.oldest_us.p50,
                 of.oldest_us.p99,
                 of.hash_ms,
+                of.restart_ms
+                    .map(|ms| format!("{ms} ms"))
+                    .unwrap_or_default(),
             );
         }
     }
     text
 }
 
+fn gigabytes(bytes: u64) -> f64 {
+    bytes as f64 / 1e9
+}
+
 fn chart(points: &[Point], file: &Path) -> Result<(), Box<dyn std::error::Error>> {
-    let area = SVGBackend::new(file, (1100, 420)).into_drawing_area();
+    let area = SVGBackend::new(file, (1140, 380)).into_drawing_area();
     area.fill(&WHITE)?;
-    let (left, right) = area.split_horizontally(550);
-    let a_byte = |of: fn(&Point) -> &Figures| {
-        move |point: &Point| of(point).resident_bytes as f64 / point.stored_bytes as f64
-    };
-    panel(
-        &left,
-        "Resident memory a stored byte, over GB stored",
-        points,
-        &[
-            ("quorate", OURS, &a_byte(|point| &point.ours)),
-            ("etcd", ETCD, &a_byte(|point| &point.etcd)),
-        ],
-    )?;
-    panel(
-        &right,
-        "Median get in µs, over GB stored",
-        points,
-        &[
-            ("quorate, newest", OURS, &|point| {
-                point.ours.newest_us.p50 as f64
-            }),
-            ("quorate, oldest", OURS_OLD, &|point| {
-                point.ours.oldest_us.p50 as f64
-            }),
-            ("etcd, newest", ETCD, &|point| {
-                point.etcd.newest_us.p50 as f64
-            }),
-            ("etcd, oldest", ETCD_OLD, &|point| {
-                point.etcd.oldest_us.p50 as f64
-            }),
-        ],
-    )?;
+    let panels: [(&str, &[Line]); 3] = [
+        (
+            "Memory without mapped files, GB",
+            &[
+                ("at rest", |it| gigabytes(it.own_bytes)),
+                ("at its peak", |it| gigabytes(it.peak_bytes)),
+            ],
+        ),
+        (
+            "Disk, GB",
+            &[("image and log", |it| gigabytes(it.disk_bytes))],
+        ),
+        (
+            "Median get, µs",
+            &[
+                ("newest", |it| it.newest_us.p50 as f64),
+                ("oldest", |it| it.oldest_us.p50 as f64),
+            ],
+        ),
+    ];
+    for (part, (title, lines)) in area.split_evenly((1, 3)).iter().zip(panels) {
+        panel(part, title, points, lines)?;
+    }
     area.present()?;
     Ok(())
 }
@@ -100,39 +101,50 @@ fn panel(
     area: &DrawingArea<SVGBackend<'_>, Shift>,
     title: &str,
     points: &[Point],
-    lines: &[Line<'_>],
+    lines: &[Line],
 ) -> Result<(), Box<dyn std::error::Error>> {
-    let x = |point: &Point| point.stored_bytes as f64 / 1e9;
-    let widest = points.iter().map(x).fold(0.0, f64::max);
-    let values = lines
-        .iter()
-        .flat_map(|(_, _, value)| points.iter().map(value));
-    let highest = values.fold(0.0, f64::max);
+    let mut series = Vec::new();
+    for (number, (server, colors)) in SERVERS.into_iter().enumerate() {
+        for ((name, value), color) in lines.iter().zip(colors) {
+            let place = |point: &Point| {
+                let figures = [Some(point.ours), point.etcd][number];
+                let growing = figures.filter(|it| it.restart_ms.is_none())?;
+                Some((gigabytes(point.stored_bytes), value(&growing)))
+            };
+            let places: Vec<_> = points.iter().filter_map(place).collect();
+            if !places.is_empty() {
+                series.push((format!("{server}, {name}"), color, places));
+            }
+        }
+    }
+    let all = series.iter().flat_map(|(_, _, places)| places);
+    let (widest, highest) = all.fold((0.0, 0.0), |most, (x, y)| (x.max(most.0), y.max(most.1)));
     let mut chart = ChartBuilder::on(area)
-        .caption(title, ("sans-serif", 16))
+        .caption(title, ("sans-serif", 18))
         .margin(12)
-        .x_label_area_size(28)
+        .x_label_area_size(36)
         .y_label_area_size(44)
-        .build_cartesian_2d(0.0..widest * 1.25, 0.0..highest * 1.15)?;
-    chart.configure_mesh().light_line_style(WHITE).draw()?;
-    for (name, color, value) in lines {
-        let places: Vec<_> = points
-            .iter()
-            .map(|point| (x(point), value(point)))
-            .collect();
+        .build_cartesian_2d(0.0..widest * 1.05, 0.0..highest * 1.5)?;
+    chart
+        .configure_mesh()
+        .max_light_lines(0)
+        .x_desc("GB stored")
+        .draw()?;
+    for (name, color, places) in series {
         let dots = places
             .iter()
             .map(|place| Circle::new(*place, 3, color.filled()));
         chart.draw_series(dots)?;
-        let label = places.last().map(|(x, y)| {
-            Text::new(
-                (*name).to_owned(),
-                (x + widest * 0.02, *y),
-                ("sans-serif", 12).into_font().color(color),
-            )
-        });
-        chart.draw_series(label)?;
-        chart.draw_series([PathElement::new(places, color.stroke_width(2))])?;
+        chart
+            .draw_series([PathElement::new(places, color.stroke_width(2))])?
+            .label(name)
+            .legend(move |(x, y)| Circle::new((x + 10, y), 4, color.filled()));
     }
+    chart
+        .configure_series_labels()
+        .position(SeriesLabelPosition::UpperLeft)
+        .background_style(WHITE)
+        .label_font(("sans-serif", 14))
+        .draw()?;
     Ok(())
 }

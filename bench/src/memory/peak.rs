@@ -1,0 +1,30 @@
+//! The most memory that a process has held of its own. The kernel's own peak counts mapped files, which it can take back.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use crate::compare::process::resident_bytes;
+
+const INTERVAL: Duration = Duration::from_millis(50);
+
+/// Samples a process until it is dropped.
+pub(super) struct Peak(Arc<AtomicU64>);
+
+impl Peak {
+    pub(super) fn of(process: u32) -> Self {
+        let peak = Arc::new(AtomicU64::new(0));
+        let wanted = Arc::downgrade(&peak);
+        std::thread::spawn(move || {
+            while let Some(peak) = wanted.upgrade() {
+                peak.fetch_max(resident_bytes(process).1, Ordering::Relaxed);
+                std::thread::sleep(INTERVAL);
+            }
+        });
+        Self(peak)
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+}
