@@ -470,6 +470,14 @@ mod tests {
     }
 
     #[test]
+    fn a_purge_loses_nothing_that_the_disk_still_has() {
+        let mut log = log(1..=35);
+        log.shrink(25, 0);
+        log.lose_before(12);
+        assert_eq!(log.first_index().unwrap(), 12);
+    }
+
+    #[test]
     fn an_append_replaces_the_tail_and_its_terms() {
         let mut log = log(1..=25);
         log.append(vec![entry(15, 7), entry(16, 8)]);

@@ -319,6 +319,10 @@ impl Consensus {
 
     /// Begins a read; `context` must never have been used before (etcd#20418). It may get no answer.
     pub(crate) fn read_index(&mut self, context: Vec<u8>) {
+        assert!(
+            !self.is_leader() || self.has_committed_in_term(),
+            "raft-rs drops the reads of a leader before its first commit"
+        );
         #[cfg(feature = "museum")]
         self.answer_at_once(&context);
         self.raw.read_index(context);

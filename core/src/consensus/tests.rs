@@ -295,3 +295,14 @@ fn a_commit_is_told_with_the_next_entries_or_to_who_waits_for_it() {
     assert_eq!(told(&mut leader, begun), []);
     assert_eq!(told(&mut leader, due), [(2, 0, 4), (3, 0, 4)]);
 }
+
+#[test]
+fn entries_that_are_kept_and_cannot_be_read_are_not_asked_for_again() {
+    let mut member = member(9);
+    member.raw.mut_store().shrink(7, 0);
+    member.kept_from = Index(3);
+    member.on_entries_read(Index(2), Vec::new());
+    assert_eq!(member.first_index(), Index(3), "these were purged");
+    member.on_entries_read(Index(3), Vec::new());
+    assert_eq!(member.first_index(), Index(8), "only memory is left");
+}

@@ -456,6 +456,12 @@ impl Lessor {
 
     /// Checks every invariant; panics with the name of the one that does not hold.
     pub fn check(&self) {
+        for (id, Lease { underway, .. }) in &self.leases {
+            assert!(
+                underway.before_newest_note <= underway.clearings,
+                "clearings_before_a_note_are_underway: {id:?}"
+            );
+        }
         for (id, _) in &self.attachments {
             assert!(
                 self.leases.contains_key(id),

@@ -6,6 +6,7 @@
 //! | `applied_index_is_consensus_applied` | every committed entry is applied before the next step | ours |
 //! | `voters_are_the_members` | one place applies conf changes to both | etcd `confState` |
 //! | `only_a_leader_ends_leases` | a lessor is promoted by the leader's own entry, demoted at once | etcd lessor |
+//! | `leases_begin_anew_once_a_term` | the term of a promotion is noted until the demotion | ours |
 //! | `checkpoint_not_beyond_applied` | an image holds applied entries only | ours |
 //! | `merged_permissions_follow_from_the_roles` | every change and every restore merges them anew | etcd#14571 |
 //! | `next_beyond_matched` | a late rejection is taken for what it is | etcd raft `Progress`: `Match < Next` |
@@ -69,6 +70,10 @@ impl Node {
         assert!(
             !is_promoted || self.leadership.leader.is_some(),
             "only_a_leader_ends_leases"
+        );
+        assert!(
+            !is_promoted || self.leadership.promoted.is_some(),
+            "leases_begin_anew_once_a_term"
         );
     }
 

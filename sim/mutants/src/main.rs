@@ -38,7 +38,7 @@ use survey::Survey;
 #[command(name = "quorate-mutants", version)]
 struct Arguments {
     /// How many of all possible mutants are made; always the same ones for the same code.
-    #[arg(long, value_name = "N", default_value_t = 400)]
+    #[arg(long, value_name = "N", default_value_t = 430)]
     count: usize,
     /// Random runs that are looked at.
     #[arg(long, value_name = "N", default_value_t = 400, value_parser = clap::value_parser!(u64).range(1..))]

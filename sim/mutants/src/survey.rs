@@ -12,7 +12,7 @@ use crate::simulator::{End, Simulator};
 /// Scenarios are run as early as random runs with so many times fewer events.
 const SCENARIO_WORTH: u64 = 6;
 
-/// Every run, in the order in which they are tried: the shortest first.
+/// Every run, in the order in which they are tried: the shortest of each scenario, then all others, the shortest first.
 #[derive(Debug, Default)]
 pub(crate) struct Survey {
     runs: Vec<Run>,
@@ -118,6 +118,14 @@ impl Survey {
             false => run.events,
         };
         runs.sort_by(|a, b| (weight(a), &a.name).cmp(&(weight(b), &b.name)));
+        // Or else a scenario whose runs are all long would never be tried.
+        let mut seen = BTreeSet::new();
+        let is_first = |run: &Run| {
+            let scenario = run.name.split_once(' ');
+            scenario.is_some_and(|(_, scenario)| seen.insert(scenario.to_owned()))
+        };
+        let (mut runs, others): (Vec<_>, Vec<_>) = runs.into_iter().partition(is_first);
+        runs.extend(others);
         Self { runs }
     }
 
@@ -154,5 +162,22 @@ impl Run {
             same: numbers("same")?,
             different: numbers("different")?,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_scenario_is_tried_before_any_is_tried_again() {
+        let runs = [("7", 1), ("0 a", 20), ("1 a", 10), ("0 b", 100)].map(|(name, events)| Run {
+            name: name.to_owned(),
+            events,
+            same: BTreeSet::new(),
+            different: BTreeSet::from([3]),
+        });
+        let survey = Survey::of(runs.into());
+        assert_eq!(survey.changed_by(3, 120), (vec!["1 a", "0 b", "7"], 4));
     }
 }

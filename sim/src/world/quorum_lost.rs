@@ -92,18 +92,22 @@ impl World {
                 wanted(entry.index)
             })
         };
-        let found = match read(None) {
-            Ok(found) => found,
-            // It has only begun to join, or to be founded.
-            Err(OfflineError::NoMember | OfflineError::NotAMember(_)) => return Ok(None),
+        let read = |last| match read(last) {
+            Ok(found) => Ok(Some(found)),
+            // It has only begun to be founded, or to join.
+            Err(OfflineError::NoMember) => Ok(None),
+            Err(OfflineError::NotAMember(_)) if self.machines[&member].joins => Ok(None),
             Err(error) => {
                 let detail = format!("what {member:?} holds cannot be read: {error}");
-                return Err(Violation::new("recover.kept", detail));
+                Err(Violation::new("recover.kept", detail))
             }
+        };
+        let Some(found) = read(None)? else {
+            return Ok(None);
         };
         let committed = found.holding().committed;
         // The image may be ahead of what the log says.
-        let Ok(known) = read(Some(committed.0)) else {
+        let Some(known) = read(Some(committed.0))? else {
             return Ok(Some(found));
         };
         let index = known.holding().last;
