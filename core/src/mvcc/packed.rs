@@ -396,7 +396,7 @@ mod tests {
 
     #[test]
     fn differences_are_seldom_tried_where_they_fail_and_come_back() {
-        let version = |number: u64| noise(number.min(10), 4, 2_000);
+        let version = |number: u64| noise(1 + number.min(10), 4, 2_000);
         let found = are_differences(&(0..20).map(version).collect::<Vec<_>>());
         assert_eq!(found, [vec![false; 16], vec![true; 3]].concat());
     }
