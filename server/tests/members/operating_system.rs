@@ -1,11 +1,14 @@
 //! What a member asks of the system that it runs on: syncs, locked memory, and somebody to tell that it serves.
 
 use std::os::unix::net::UnixDatagram;
+use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_proto::etcdserverpb as pb;
 
 use crate::support::Member;
+
+const PATIENCE: Duration = Duration::from_secs(60);
 
 #[test]
 fn systemd_is_told_once_that_the_member_serves() {
@@ -151,7 +154,13 @@ async fn checkpoints_and_backups_let_all_other_threads_go_first() {
     let mut stream = stream.expect("it is legal").into_inner();
     // The backup waits for who does not go on reading.
     stream.message().await.expect("it serves");
-    assert_eq!(niceness(&member, "backup"), [10]);
+    // Until then it goes first whenever it has the store's lock.
+    let waits = tokio::time::timeout(PATIENCE, async {
+        while niceness(&member, "backup") != [10] {
+            tokio::task::yield_now().await;
+        }
+    });
+    waits.await.expect("the backup lets others go first");
     assert_eq!(niceness(&member, "checkpoints"), [10]);
     for usual in ["consensus", "log", "io-0"] {
         assert!(niceness(&member, usual)[0] < 10, "{usual}");
