@@ -397,6 +397,7 @@ fn changes_nothing(condition: &str) -> bool {
         ".insert",
         ".make",
         ".next",
+        ".pack",
         ".pop",
         ".push",
         ".put",
