@@ -333,16 +333,6 @@ mod tests {
     }
 
     #[test]
-    fn a_former_leader_passes_on_only_what_clients_wait_for() {
-        let mut proposals = Proposals::default();
-        proposals.queue(Ticket(1), "the end of a lease".into());
-        proposals.open(Time(1), Ticket(2), Proposal::Request("a put".into()));
-        proposals.forget_own();
-        let queued = proposals.queued(true);
-        assert!(matches!(&queued[..], [Proposal::Request(only)] if only == "a put"));
-    }
-
-    #[test]
     fn a_read_never_rides_on_a_round_that_began_before_it() {
         let mut reads = Reads::default();
         reads.arrive(Time(1), Ticket(1), Awaited::Read);

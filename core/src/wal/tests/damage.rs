@@ -168,6 +168,19 @@ fn a_last_write_that_was_cut_at_any_byte_does_not_stop_the_start() {
 }
 
 #[test]
+fn a_bad_length_word_is_a_tear_only_if_nothing_follows_it() {
+    let log = written(2048, 2, &[b'x'; 300]);
+    let (last, at) = (log.files.len() - 1, log.last_batch.0);
+    let mut bytes = log.files[last].1.clone();
+    bytes[at..].fill(0);
+    bytes[at + frame::LENGTH_BYTES - 1] = 0xff;
+    let recovered = log.recover_with(last, &bytes);
+    assert!(recovered.is_ok_and(|it| it.repair.is_some()));
+    bytes[at + frame::LENGTH_BYTES] = 8;
+    assert!(log.recover_with(last, &bytes).is_err());
+}
+
+#[test]
 fn a_missing_segment_and_anothers_segment_are_refused() {
     let log = written(2048, 4, &[b'x'; 300]);
     for missing in 1..3 {
