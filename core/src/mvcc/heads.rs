@@ -9,6 +9,9 @@ use std::ops::Range;
 /// Grown by so many numbers, since there are very many lists.
 const GROWTH: usize = 32;
 
+/// Numbers that are compared together: four lines of the processor's cache.
+const BLOCK: usize = if cfg!(test) { 3 } else { 32 };
+
 /// The numbers of a sorted list of keys.
 #[derive(Debug, Default)]
 pub(super) struct Heads {
@@ -51,7 +54,7 @@ impl Heads {
             Ordering::Equal => {}
         }
         let head = head_of(&key[shared..]);
-        let low = self.heads.partition_point(|other| *other < head);
+        let low = count_below(&self.heads, head);
         let equal = self.heads[low..]
             .iter()
             .take_while(|other| **other == head)
@@ -107,6 +110,21 @@ impl Heads {
     }
 }
 
+/// How many of the sorted numbers are less than this one.
+///
+/// A leaf is seldom in the cache, and each step of a binary search waits for memory before the next one is known. Here are
+/// two steps, whose loads go on side by side: the ends of all blocks, and one block.
+fn count_below(heads: &[u64], head: u64) -> usize {
+    // Longer lists are those above the leaves, which every search keeps in the cache.
+    if heads.len() > BLOCK * BLOCK {
+        return heads.partition_point(|other| *other < head);
+    }
+    let blocks = heads.chunks_exact(BLOCK);
+    let start = BLOCK * blocks.filter(|block| block[BLOCK - 1] < head).count();
+    let block = heads[start..].iter().take(BLOCK);
+    start + block.filter(|other| **other < head).count()
+}
+
 pub(super) fn common<'a>(one: &'a [u8], other: &[u8]) -> &'a [u8] {
     let len = one.iter().zip(other).take_while(|(a, b)| a == b).count();
     &one[..len]
@@ -119,4 +137,20 @@ fn head_of(rest: &[u8]) -> u64 {
     let mut head = [0; 8];
     head[..rest.len()].copy_from_slice(rest);
     u64::from_be_bytes(head)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn blocks_find_what_a_binary_search_finds() {
+        for len in 0..=BLOCK * BLOCK + 1 {
+            let heads: Vec<_> = (0..len as u64).map(|it| 1 + it / 2 * 2).collect();
+            for head in 0..len as u64 + 2 {
+                let found = heads.partition_point(|other| *other < head);
+                assert_eq!(count_below(&heads, head), found, "{head} among {len}");
+            }
+        }
+    }
 }

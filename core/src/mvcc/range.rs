@@ -141,7 +141,6 @@ pub(super) fn list(
     let state = shared.read();
     let current = current.unwrap_or(state.revision);
     let revision = state.readable(request.revision, current)?;
-    let count_at_once = state.count_at_once(keys, revision);
     let by_value = request.sort_target() == SortTarget::Value;
     let shown = match (request.keys_only, by_value) {
         (false, _) => Shown::Record,
@@ -149,6 +148,13 @@ pub(super) fn list(
         (true, true) => Shown::Numbers,
     };
     let mut listing = Listing::new(current, shown);
+    if request.range_end.is_empty() && !request.count_only && is_in_order(request) {
+        // A get: one search, where counting and walking would make one each.
+        let found = state.find(&request.key, revision);
+        listing.count = i64::from(found.is_some());
+        return Ok(listing.with_rows(Vec::from_iter(found)));
+    }
+    let count_at_once = state.count_at_once(keys, revision);
     if request.count_only {
         drop(state);
         let count = count_at_once.map_or_else(|| count_slowly(shared, keys, revision), Ok)?;
