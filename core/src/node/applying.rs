@@ -136,15 +136,22 @@ impl Node {
     }
 
     fn answer_proposal(&mut self, ticket: Ticket, applied: Applied, physical: bool) {
+        if !self.proposals.close(ticket) {
+            return;
+        }
         match applied {
+            // It has happened, so its time cannot be over: to remove the rows of gigabytes takes as long as it takes.
             Ok(response) if physical && self.state.store.is_compacting() => {
                 self.compactions.push((ticket, response))
             }
-            applied => {
-                if self.proposals.close(ticket) {
-                    self.reply(ticket, applied);
-                }
-            }
+            applied => self.reply(ticket, applied),
+        }
+    }
+
+    /// Answers the physical compactions that wait.
+    pub(super) fn answer_compactions(&mut self) {
+        for (ticket, response) in std::mem::take(&mut self.compactions) {
+            self.reply(ticket, Ok(response));
         }
     }
 

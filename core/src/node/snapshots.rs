@@ -102,11 +102,7 @@ impl Node {
         self.consensus
             .offer_checkpoint(self.checkpoints.record.as_ref());
         // They were compactions of a store that is gone; logically they have happened.
-        for (ticket, response) in std::mem::take(&mut self.compactions) {
-            if self.proposals.close(ticket) {
-                self.reply(ticket, Ok(response));
-            }
-        }
+        self.answer_compactions();
         self.refresh_alarms();
         self.announce_peers();
     }

@@ -72,14 +72,14 @@ impl Node {
             && !self.consensus.is_transferring()
     }
 
+    fn replays_much(&self) -> bool {
+        self.consensus.committed().0 > self.state.index.0 + CAMPAIGN_UNAPPLIED_MAX
+    }
+
     fn compact_a_slice(&mut self) {
         if self.state.store.is_compacting() && self.state.store.compact_step(COMPACT_ROWS_PER_FLUSH)
         {
-            for (ticket, response) in std::mem::take(&mut self.compactions) {
-                if self.proposals.close(ticket) {
-                    self.reply(ticket, Ok(response));
-                }
-            }
+            self.answer_compactions();
         }
     }
 

@@ -150,10 +150,12 @@ pub(super) struct OpenRequest {
 impl OpenRequest {
     /// Whether it is given up when its time is over.
     pub(super) fn has_patience(&self) -> bool {
-        !matches!(
-            self.call,
-            Call::Checkpoint | Call::Backup | Call::Transfer | Call::Change(_)
-        )
+        match &self.call {
+            Call::Checkpoint | Call::Backup | Call::Transfer | Call::Change(_) => false,
+            // Once it is applied, it waits for its rows to go.
+            Call::Propose(request) => !request.compaction.is_some_and(|it| it.physical),
+            _ => true,
+        }
     }
 }
 
