@@ -12,7 +12,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use quorate_core::boundary::{self, RequestIds};
 use quorate_core::checkpoint;
 use quorate_core::lease;
-use quorate_core::node::Node;
+use quorate_core::node::{Node, Recovered};
 use quorate_core::replica::{self, Copied, Replica};
 use quorate_core::wal::{self, Metadata};
 use quorate_net::peer::{Identity, Transport, Wire};
@@ -165,13 +165,7 @@ impl Member {
         let tickets = Tickets::new(metadata, begin_ms, io_count);
         let clock = Clock::start();
         let node_config = node_config(config, tuning, metadata, tickets.of_the_node());
-        let begin = if config.initial_election_tick_advance {
-            Node::new
-        } else {
-            lines::patient(config.election_ticks);
-            Node::patient
-        };
-        let mut node = begin(node_config, recovered, clock.now());
+        let mut node = begin_node(config, node_config, recovered, clock);
         node.set_policies(config.policies);
         let guard = Guard::new(config, node.auth(), clock)?;
         let state = Arc::new(server_state(launch, metadata, &node, guard)?);
@@ -380,6 +374,16 @@ impl Driver {
         self.arrival_thread.join().await;
         self.packing_thread.join().await;
     }
+}
+
+fn begin_node(config: &Config, own: boundary::Config, recovered: Recovered, clock: Clock) -> Node {
+    if !config.initial_election_tick_advance {
+        lines::patient(config.election_ticks);
+        return Node::patient(own, recovered, clock.now());
+    }
+    let mut node = Node::new(own, recovered, clock.now());
+    node.stand_again();
+    node
 }
 
 fn server_state(

@@ -1,8 +1,22 @@
-//! Election timeouts, which raft-rs draws from the system's entropy and a simulation must repeat.
+//! When a member asks for votes: its timeouts, which raft-rs draws from the system's entropy and a simulation must repeat.
+
+use raft::StateRole;
 
 use super::Consensus;
 
 impl Consensus {
+    /// Whether its vote of this term is for itself.
+    pub(crate) fn has_voted_for_itself(&self) -> bool {
+        self.raw.raft.vote == self.member
+    }
+
+    /// Does what its timeout would do, unless it has no vote or is being elected.
+    pub(crate) fn ask_for_pre_votes(&mut self) {
+        if self.raw.raft.promotable() && self.raw.raft.state != StateRole::Candidate {
+            self.campaign();
+        }
+    }
+
     /// Replaces the election timeout that raft-rs drew from the system by one drawn from the seed.
     pub(super) fn reseed(&mut self) {
         let raft = &mut self.raw.raft;

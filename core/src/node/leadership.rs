@@ -15,8 +15,19 @@ pub(super) struct Leadership {
     pub(super) changes: u64,
     /// The term in which this member, leading, has begun to let leases end.
     pub(super) promoted: Option<Term>,
+    pub(super) candidacy: Candidacy,
     /// Hand-overs under way: (ticket, successor, until when).
     pub(super) transfers: Vec<(Ticket, MemberId, Time)>,
+}
+
+/// Whether a member that has just begun asks for votes without waiting for its timeout.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Candidacy {
+    /// No, or no more: it has seen a leader.
+    None,
+    Due,
+    /// It has asked; again when a link comes up.
+    Made,
 }
 
 impl Leadership {
@@ -26,14 +37,39 @@ impl Leadership {
             elected: now,
             changes: 0,
             promoted: None,
+            candidacy: Candidacy::None,
             transfers: Vec::new(),
         }
     }
 }
 
 impl Node {
+    /// For a member that has just begun: if its last vote was for itself, it most likely led, and asks for votes as soon
+    /// as it reaches the others. A cluster that was down as a whole then does not wait for an election timeout. Only with
+    /// pre-vote, by which this disturbs no leader.
+    pub fn stand_again(&mut self) {
+        if self.config.pre_vote {
+            self.leadership.candidacy = Candidacy::Due;
+        }
+    }
+
+    fn stand_when_due(&mut self) {
+        let candidacy = &mut self.leadership.candidacy;
+        if *candidacy == Candidacy::None {
+            return;
+        }
+        if self.consensus.leader().is_some() || !self.consensus.has_voted_for_itself() {
+            *candidacy = Candidacy::None;
+        } else if *candidacy == Candidacy::Due && self.state.index >= self.consensus.committed() {
+            // The log is replayed, so that it is known who votes.
+            *candidacy = Candidacy::Made;
+            self.consensus.ask_for_pre_votes();
+        }
+    }
+
     /// Notes a new leader, ends what only a leader does, and answers hand-overs.
     pub(super) fn watch_leadership(&mut self) {
+        self.stand_when_due();
         let leader = self.consensus.leader();
         if leader != self.leadership.leader {
             self.leadership.leader = leader;

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use super::Node;
+use super::leadership::Candidacy;
 use crate::boundary::{MembersChange, Output};
 use crate::consensus::Proposal;
 use crate::error::RequestError;
@@ -39,6 +40,9 @@ impl Node {
     pub(super) fn on_activity(&mut self, member: MemberId, is_active: bool) {
         if is_active {
             self.active_since.entry(member).or_insert(self.now);
+            if self.leadership.candidacy == Candidacy::Made {
+                self.leadership.candidacy = Candidacy::Due;
+            }
         } else {
             self.active_since.remove(&member);
         }

@@ -55,8 +55,11 @@ pub const IO_TIMEOUT: Duration = Duration::from_secs(5);
 /// An idle stream carries a heartbeat this often, so that the reader's [`IO_TIMEOUT`] holds.
 pub const STREAM_HEARTBEAT: Duration = Duration::from_nanos(5_000_000_000 / 3);
 
-/// Two attempts to open the same stream are at least this far apart.
+/// Two attempts to open the same stream are at least this far apart, but for the first few.
 pub const REDIAL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// From the first attempt to the second; that doubles. Members that start together know each other moments apart.
+pub const FIRST_REDIAL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Peers are probed this often. It is below [`IO_TIMEOUT`], so that the connection of the probes stays open.
 pub const PROBE_INTERVAL: Duration = Duration::from_secs(4);

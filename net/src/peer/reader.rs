@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt;
@@ -17,7 +18,9 @@ use super::client::{CallError, collect};
 use super::codec::{Decoder, Stream};
 use super::endpoint::Endpoint;
 use super::identity::{Refusal, X_RAFT_TO, hex};
-use super::limits::{ANSWER_BYTES_MAX, IO_TIMEOUT, READ_BATCH_BYTES, REDIAL_INTERVAL};
+use super::limits::{
+    ANSWER_BYTES_MAX, FIRST_REDIAL_INTERVAL, IO_TIMEOUT, READ_BATCH_BYTES, REDIAL_INTERVAL,
+};
 use super::picker::EndpointPicker;
 use super::status::Status;
 use super::transport::{PeerEvent, Shared};
@@ -37,7 +40,7 @@ impl Reader {
     pub(crate) async fn run(self) {
         let peer = format!("{:x}", self.peer.0);
         let mut last_refusal = String::new();
-        loop {
+        for interval in redial_intervals() {
             let dialled = Instant::now();
             let reason = match self.dial().await {
                 Ok(body) => {
@@ -71,7 +74,7 @@ impl Reader {
                 }
             };
             self.status.deactivate(self.stream.name(), &reason);
-            sleep_until(dialled + REDIAL_INTERVAL).await;
+            sleep_until(dialled + interval).await;
         }
     }
 
@@ -197,5 +200,22 @@ impl Reader {
             })
             .collect(),
         );
+    }
+}
+
+/// From each attempt to the next, without end.
+fn redial_intervals() -> impl Iterator<Item = Duration> {
+    let next = |last: &Duration| Some((*last * 2).min(REDIAL_INTERVAL));
+    std::iter::successors(Some(FIRST_REDIAL_INTERVAL), next)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_first_attempts_follow_each_other_quickly() {
+        let intervals = redial_intervals().map(|interval| interval.as_millis());
+        assert!(intervals.take(7).eq([5, 10, 20, 40, 80, 100, 100]));
     }
 }

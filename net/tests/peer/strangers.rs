@@ -70,7 +70,6 @@ async fn a_peer_at_the_address_of_another_one_makes_nobody_leave() {
 
 #[tokio::test]
 async fn answers_of_strangers_are_no_news_about_the_cluster() {
-    let two = Member::start(2).await;
     for answer in [
         "403 Forbidden\r\n",
         "410 Gone\r\n",
@@ -78,7 +77,8 @@ async fn answers_of_strangers_are_no_news_about_the_cluster() {
         "200 OK\r\nX-Server-Version: nonsense\r\n",
         "200 OK\r\nX-Server-Version: \r\nX-Min-Cluster-Version: 3\r\n",
     ] {
-        let mut one = Member::start(1).await;
+        // Both anew: a message would be lost on a stream that the last round has left.
+        let (mut one, two) = (Member::start(1).await, Member::start(2).await);
         let stranger = Stranger::listen().await;
         one.transport
             .update_peers(vec![stranger.in_place_of(two.id)]);
