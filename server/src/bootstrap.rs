@@ -22,7 +22,7 @@ mod join;
 mod srv;
 
 use std::collections::BTreeSet;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures_util::future::join_all;
 use quorate_core::checkpoint::MemberRecord;
@@ -41,7 +41,7 @@ pub(crate) use discovery::DiscoveryError;
 pub(crate) use srv::unless_named;
 
 use crate::config::{Config, ConfigError, parse_cluster};
-use crate::host::SharedDisk;
+use crate::host::{self, SharedDisk};
 use crate::log::lines;
 use crate::vitals::{Phase, Start};
 
@@ -54,6 +54,20 @@ pub(crate) struct Beginning<D: Disk> {
     pub(crate) recovered: Recovered,
     /// Its log and images, ready for more.
     pub(crate) replica: Replica<D>,
+    /// Where the ids of its requests begin.
+    pub(crate) ids_begin_ms: u64,
+}
+
+impl<D: Disk> Beginning<D> {
+    fn new(recovered: Recovered, replica: Replica<D>) -> Self {
+        let member = replica.metadata().member;
+        let ids_begin_ms = recovered.request_ids_begin_ms(member, unix_ms(), host::entropy());
+        Self {
+            recovered,
+            replica,
+            ids_begin_ms,
+        }
+    }
 }
 
 /// Why a member cannot begin.
@@ -137,11 +151,14 @@ pub(crate) async fn begin<D: SharedDisk>(
         }
         Opened::Ready(found) => {
             tell(config, &found);
+            let member = found.replica.metadata().member;
+            let log = &found.log;
+            let ids_begin_ms = log.request_ids_begin_ms(member, unix_ms(), host::entropy());
             #[cfg(not(madsim))]
             let ahead = ahead.join().expect("a panic ends the process");
             #[cfg(madsim)]
             let ahead = None;
-            restart(config, found, ahead)
+            restart(config, found, ahead, ids_begin_ms)
         }
     }
 }
@@ -187,13 +204,14 @@ async fn begin_again<D: Disk>(
         warn!("the power went before the first entries were written; founding again");
         Recovered::fresh(&members, lease_config(config))
     };
-    Ok(Beginning { recovered, replica })
+    Ok(Beginning::new(recovered, replica))
 }
 
 fn restart<D: Disk>(
     config: &Config,
     found: Found<D>,
     ahead: Option<ReadAhead>,
+    ids_begin_ms: u64,
 ) -> Result<Beginning<D>, BootstrapError> {
     let (mut recovered, mut replica) = match ahead {
         Some(ahead) => found.recover_after(ahead)?,
@@ -202,7 +220,11 @@ fn restart<D: Disk>(
     if config.force_new_cluster {
         force_new_cluster(config, &mut recovered, &mut replica)?;
     }
-    Ok(Beginning { recovered, replica })
+    Ok(Beginning {
+        recovered,
+        replica,
+        ids_begin_ms,
+    })
 }
 
 /// Leaves all other members out of the cluster, durably.
@@ -231,7 +253,7 @@ async fn found<D: Disk + Clone>(
     }
     let replica = vacant.begin(metadata)?;
     let recovered = Recovered::fresh(&members, lease_config(config));
-    Ok(Beginning { recovered, replica })
+    Ok(Beginning::new(recovered, replica))
 }
 
 /// The first members, and which of them this is: the flags name them, or they find each other.
@@ -281,6 +303,13 @@ async fn is_known(wire: &Wire, members: &[MemberRecord], own: MemberId) -> bool 
             .iter()
             .any(|member| member.id == own.0 && !member.client_urls.is_empty())
     })
+}
+
+fn unix_ms() -> u64 {
+    let since = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default();
+    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
 pub(crate) fn lease_config(config: &Config) -> lease::Config {

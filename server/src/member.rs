@@ -7,7 +7,6 @@
 
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use quorate_core::boundary::{self, RequestIds};
 use quorate_core::checkpoint;
@@ -157,12 +156,15 @@ impl Member {
         ended: &mpsc::UnboundedSender<String>,
     ) -> Result<Self, StartError> {
         let config = launch.config;
-        let Beginning { recovered, replica } = beginning;
+        let Beginning {
+            recovered,
+            replica,
+            ids_begin_ms,
+        } = beginning;
         let metadata = replica.metadata();
         let io_count = std::thread::available_parallelism()
             .map_or(1, |processors| processors.get().min(IO_THREADS_MAX));
-        let begin_ms = recovered.request_ids_begin_ms(metadata.member, unix_ms(), host::entropy());
-        let tickets = Tickets::new(metadata, begin_ms, io_count);
+        let tickets = Tickets::new(metadata, ids_begin_ms, io_count);
         let clock = Clock::start();
         let node_config = node_config(config, tuning, metadata, tickets.of_the_node());
         let mut node = begin_node(config, node_config, recovered, clock);
@@ -445,13 +447,6 @@ fn start_peers(
         questions,
         ended: ended.clone(),
     })?)
-}
-
-fn unix_ms() -> u64 {
-    let since = SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default();
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
 fn limits(config: &Config) -> Limits {

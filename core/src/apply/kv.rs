@@ -147,7 +147,7 @@ fn put_in(
     } else {
         request.lease
     });
-    let old_lease = txn.put(&request.key, value, lease);
+    let old_lease = txn.put_shared(&request.key, value, lease);
     if old_lease != lease {
         detach(lessor, old_lease, &request.key);
     }

@@ -28,7 +28,7 @@ use crate::response::Response;
 use crate::types::{Index, LeaseId, MemberId, Term, Time};
 
 pub use restore::{ReceivedImage, RecoverError};
-pub(crate) use restore::{state_of, state_with_help};
+pub(crate) use restore::{state_of, unchecked_state_of};
 
 /// What an entry did, as far as its proposer is concerned.
 pub(crate) type Applied = Result<Response, RequestError>;

@@ -4,12 +4,12 @@ use quorate_proto::ETCD_VERSION;
 
 use super::State;
 use crate::auth::Auth;
-use crate::checkpoint::{self, Install, Loaded};
+use crate::checkpoint::{self, DATABASE, Install, Loaded};
 use crate::disk::Content;
 use crate::lease::{self, Lessor};
 use crate::member::Membership;
 use crate::member::version::major_minor;
-use crate::mvcc::{Packer, Store};
+use crate::mvcc::{Source, Store};
 use crate::types::{Index, MemberId};
 
 /// Why a member cannot begin from what its disk holds.
@@ -48,7 +48,7 @@ impl ReceivedImage {
     ) -> Result<Self, RecoverError> {
         let loaded = load(&mut image)?;
         let install = Install::new(path, &loaded.contents);
-        let state = restore(loaded, image, lease, drop)?;
+        let state = restore(loaded, image, lease)?;
         Ok(Self { state, install })
     }
 
@@ -59,17 +59,17 @@ impl ReceivedImage {
 }
 
 /// The state that this image holds.
-pub(crate) fn state_of(image: Content, lease: lease::Config) -> Result<State, RecoverError> {
-    state_with_help(image, lease, drop)
+pub(crate) fn state_of(mut image: Content, lease: lease::Config) -> Result<State, RecoverError> {
+    restore(load(&mut image)?, image, lease)
 }
 
-/// The same; see [`Store::restore_with_help`].
-pub(crate) fn state_with_help(
-    mut image: Content,
+/// The same for who has the seal of the image checked meanwhile.
+pub(crate) fn unchecked_state_of(
+    image: Content,
     lease: lease::Config,
-    help: impl FnOnce(Packer),
 ) -> Result<State, RecoverError> {
-    restore(load(&mut image)?, image, lease, help)
+    let loaded = checkpoint::load_unchecked(image.bytes().clone())?;
+    restore(loaded, image, lease)
 }
 
 /// Reads an image but for its rows.
@@ -85,7 +85,6 @@ fn restore(
     loaded: Loaded,
     mut image: Content,
     lease: lease::Config,
-    help: impl FnOnce(Packer),
 ) -> Result<State, RecoverError> {
     let Loaded { contents, rows } = loaded;
     let cluster = contents.cluster_version.as_deref();
@@ -95,15 +94,16 @@ fn restore(
             cluster.unwrap_or_default()
         )));
     }
+    let source = Source::new(DATABASE, Some(image.clone()));
     let rows = rows.inspect(|row| {
         let bytes = row.as_ref().map_or(0, |row| row.key_value.len());
         image.on_read(bytes);
     });
-    let (store, attachments) = Store::restore_with_help(
+    let (store, attachments) = Store::restore_from(
+        &source,
         rows,
         contents.scheduled_compact,
         contents.finished_compact,
-        help,
     )
     .map_err(|error| RecoverError::Rows(error.to_string()))?;
     let mut lessor = Lessor::restore(lease, contents.leases, attachments);

@@ -54,9 +54,18 @@ pub fn load(bytes: Bytes) -> Result<Loaded, ImageError> {
 
 /// The same, and says again and again how many more bytes were read.
 pub(crate) fn load_noting(bytes: Bytes, on_read: impl FnMut(usize)) -> Result<Loaded, ImageError> {
-    let image = bolt::Image::open(bytes)?;
-    image.check_seal_noting(on_read)?;
-    let (contents, rows) = schema::read(&image)?;
+    check_seal(bytes.clone(), on_read)?;
+    load_unchecked(bytes)
+}
+
+/// One half of that: refuses an image that has changed since it was written.
+pub(crate) fn check_seal(bytes: Bytes, on_read: impl FnMut(usize)) -> Result<(), ImageError> {
+    bolt::Image::open(bytes)?.check_seal_noting(on_read)
+}
+
+/// The other half. What it gives is not to be believed without the first.
+pub(crate) fn load_unchecked(bytes: Bytes) -> Result<Loaded, ImageError> {
+    let (contents, rows) = schema::read(&bolt::Image::open(bytes)?)?;
     Ok(Loaded { contents, rows })
 }
 

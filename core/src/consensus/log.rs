@@ -128,8 +128,8 @@ impl Log {
         );
         self.quiet_ticks = 0;
         self.truncate(start);
-        for entry in entries {
-            assert_eq!(entry.index, self.last() + 1, "entries are contiguous");
+        for (entry, index) in entries.iter().zip(start..) {
+            assert_eq!(entry.index, index, "entries are contiguous");
             if self
                 .terms
                 .last()
@@ -137,8 +137,13 @@ impl Log {
             {
                 self.terms.push((entry.index, entry.term));
             }
-            self.window_bytes += entry_bytes(&entry);
-            self.window.push_back(entry);
+            self.window_bytes += entry_bytes(entry);
+        }
+        if self.window.is_empty() {
+            // At a start that may be millions.
+            self.window = entries.into();
+        } else {
+            self.window.extend(entries);
         }
     }
 

@@ -585,5 +585,9 @@ pub(crate) fn change_in(entry: &eraftpb::Entry) -> Bytes {
 
 /// Entries as the log of consensus holds them.
 pub(crate) fn entries_in(entries: Vec<raftpb::Entry>) -> Result<Vec<eraftpb::Entry>, ConvertError> {
-    entries.into_iter().map(convert::entry_in).collect()
+    let mut converted = Vec::with_capacity(entries.len());
+    for entry in entries {
+        converted.push(convert::entry_in(entry)?);
+    }
+    Ok(converted)
 }

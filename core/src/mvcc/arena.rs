@@ -120,6 +120,8 @@ struct Chunk {
     headers: Vec<Header>,
     /// By slot; rows without one, or beyond the end, are not packed.
     bases: Vec<Option<Arc<Base>>>,
+    /// Bytes of values that its rows borrow. They fill it as if they were here, where packing may bring them.
+    borrowed_bytes: usize,
     /// Rows that the history still holds; at zero the chunk goes.
     rows: usize,
     /// Bytes of the rows that the running compaction keeps.
@@ -176,6 +178,8 @@ pub(super) struct Arena {
     unpacked: VecDeque<(usize, usize)>,
     /// The sum of these lengths.
     unpacked_bytes: usize,
+    /// Sealed chunks that borrow values, likewise. They take next to no memory, so that no writer waits for them.
+    borrowing: VecDeque<usize>,
     /// What new bases are compressed with.
     pub(super) dictionary: Option<Arc<Dictionary>>,
     /// Whether any record was ever packed.
@@ -207,18 +211,39 @@ impl Arena {
         push_header(chunk, number, row, offset)
     }
 
-    /// Adds a row with a long record, in a chunk of its own and without copying it.
-    pub(super) fn append_lone(&mut self, row: NewRow, encoded: Bytes) -> Location {
-        let number = self.place(Chunk::new(Data::Sealed(encoded), row.main));
-        let chunk = self.chunks[number].as_mut().expect("just placed");
-        let location = push_header(chunk, number, row, 0);
-        chunk.headers.shrink_to_fit();
-        self.on_sealed(number);
+    /// Adds a row whose record is made. A long one gets a chunk of its own, and is not copied.
+    pub(super) fn append_stored(&mut self, lane: Lane, row: NewRow, record: Stored) -> Location {
+        let Stored { bytes, base } = record;
+        let borrowed = base.as_ref().filter(|base| base.is_borrowed());
+        let borrowed_bytes = borrowed.map_or(0, |base| base.value_len());
+        let len = bytes.len() + borrowed_bytes;
+        let is_lone = len >= LONE_RECORD_BYTES;
+        let location = if is_lone {
+            let number = self.place(Chunk::new(Data::Sealed(bytes), row.main));
+            let chunk = self.chunks[number].as_mut().expect("just placed");
+            chunk.headers.reserve_exact(1);
+            push_header(chunk, number, row, 0)
+        } else {
+            self.append(lane, row, len, |out| out.extend_from_slice(&bytes))
+        };
+        if base.is_some() {
+            self.has_packed = true;
+            let chunk = self.chunk_mut(location);
+            chunk.bases.resize(location.slot(), None);
+            chunk.bases.push(base);
+            chunk.borrowed_bytes += borrowed_bytes;
+        }
+        if is_lone {
+            self.on_sealed(location.chunk());
+        }
         location
     }
 
     fn on_sealed(&mut self, number: usize) {
         let chunk = self.chunks[number].as_ref().expect("just sealed");
+        if chunk.borrowed_bytes > 0 {
+            return self.borrowing.push_back(number);
+        }
         self.unpacked.push_back((number, chunk.bytes().len()));
         self.unpacked_bytes += chunk.bytes().len();
     }
@@ -344,22 +369,7 @@ impl Arena {
 
     /// Copies a kept row to the survivors, as a kept one. The caller mends what points to it and removes the old one.
     pub(super) fn move_to_survivors(&mut self, old: Location, row: NewRow) -> Location {
-        let Stored {
-            bytes: stored,
-            base,
-        } = self.share(old);
-        let moved = if stored.len() >= LONE_RECORD_BYTES {
-            self.append_lone(row, stored)
-        } else {
-            self.append(Lane::Survivors, row, stored.len(), |bytes| {
-                bytes.extend_from_slice(&stored)
-            })
-        };
-        if base.is_some() {
-            let bases = &mut self.chunk_mut(moved).bases;
-            bases.resize(moved.slot(), None);
-            bases.push(base);
-        }
+        let moved = self.append_stored(Lane::Survivors, row, self.share(old));
         self.keep(moved);
         moved
     }
@@ -480,6 +490,7 @@ impl Chunk {
             data,
             headers: Vec::new(),
             bases: Vec::new(),
+            borrowed_bytes: 0,
             rows: 0,
             kept_bytes: 0,
             main_base,
@@ -489,7 +500,7 @@ impl Chunk {
 
     /// Whether a record of at most this length may come next.
     fn has_room(&self, len_max: usize, main: i64) -> bool {
-        self.bytes().len() + len_max <= CHUNK_BYTES
+        self.bytes().len() + self.borrowed_bytes + len_max <= CHUNK_BYTES
             && self.headers.len() < CHUNK_ROWS_MAX
             && self.relative(main).is_some()
     }

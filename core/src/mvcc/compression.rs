@@ -9,7 +9,10 @@ use std::io::Cursor;
 use std::sync::Arc;
 use std::thread::LocalKey;
 
+use bytes::Bytes;
 use zstd_safe::{CCtx, CDict, DCtx, DDict, SafeResult};
+
+use super::source::Source;
 
 /// Compressing harder than this takes longer and gains next to nothing.
 const LEVEL: i32 = 3;
@@ -41,33 +44,61 @@ impl Dictionary {
     }
 }
 
-/// A whole value, compressed. It lives as long as any row that is told by it, whether or not its own row is compacted.
-pub(super) struct Base {
-    compressed: Box<[u8]>,
-    value_len: usize,
-    decoder: Option<Arc<DDict<'static>>>,
+/// A whole value. It lives as long as any row that is told by it, whether or not its own row is compacted.
+pub(super) enum Base {
+    Compressed {
+        frame: Box<[u8]>,
+        value_len: usize,
+        decoder: Option<Arc<DDict<'static>>>,
+    },
+    /// Still in its file. No difference leads to such a one.
+    Borrowed { value: Bytes, source: Arc<Source> },
 }
 
 impl Base {
+    /// The memory that the value takes.
     pub(super) fn compressed_len(&self) -> usize {
-        self.compressed.len()
+        match self {
+            Self::Compressed { frame, .. } => frame.len(),
+            Self::Borrowed { .. } => 0,
+        }
     }
 
     pub(super) fn value_len(&self) -> usize {
-        self.value_len
+        match self {
+            Self::Compressed { value_len, .. } => *value_len,
+            Self::Borrowed { value, .. } => value.len(),
+        }
+    }
+
+    /// The file that the value is borrowed from, if it is.
+    pub(super) fn source(&self) -> Option<&Source> {
+        match self {
+            Self::Compressed { .. } => None,
+            Self::Borrowed { source, .. } => Some(source),
+        }
+    }
+
+    pub(super) fn is_borrowed(&self) -> bool {
+        self.source().is_some()
     }
 
     /// Appends the value; `out` has room for it.
     pub(super) fn append_to(&self, out: &mut Vec<u8>) {
-        decompress(&OF_BASES, out, |context, rest| match &self.decoder {
-            Some(decoder) => context.decompress_using_ddict(rest, &self.compressed, decoder),
-            None => context.decompress(rest, &self.compressed),
-        });
+        match self {
+            Self::Compressed { frame, decoder, .. } => {
+                decompress(&OF_BASES, out, |context, rest| match decoder {
+                    Some(decoder) => context.decompress_using_ddict(rest, frame, decoder),
+                    None => context.decompress(rest, frame),
+                });
+            }
+            Self::Borrowed { value, .. } => out.extend_from_slice(value),
+        }
     }
 
     /// The value, to make and apply differences with.
     pub(super) fn open(&self) -> OpenBase {
-        let mut content = Vec::with_capacity(1 + self.value_len);
+        let mut content = Vec::with_capacity(1 + self.value_len());
         // Whatever a user's value begins with, zstd must not take it for a dictionary in its own format.
         content.push(0);
         self.append_to(&mut content);
@@ -113,8 +144,8 @@ impl Compressor {
             Some(dictionary) => context.compress_using_cdict(room, value, &dictionary.coder),
             None => context.compress(room, value, LEVEL),
         });
-        Base {
-            compressed: compressed.into(),
+        Base::Compressed {
+            frame: compressed.into(),
             value_len: value.len(),
             decoder: dictionary.map(|dictionary| Arc::clone(&dictionary.decoder)),
         }
@@ -151,7 +182,12 @@ impl fmt::Debug for Dictionary {
 
 impl fmt::Debug for Base {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "Base({} of {})", self.compressed.len(), self.value_len)
+        write!(
+            out,
+            "Base({} of {})",
+            self.compressed_len(),
+            self.value_len()
+        )
     }
 }
 

@@ -14,7 +14,8 @@
 //!
 //! A row is the encoded `mvccpb.KeyValue` that etcd would keep, made once: the answers to ranges, the events of
 //! watches, the database image and `HashKV` are views of these bytes. A [`Packer`] makes long ones shorter, whenever its
-//! driver calls it; a reader opens those that it needs, without the lock, and gets the same bytes.
+//! driver calls it; a reader opens those that it needs, without the lock, and gets the same bytes. Long values that a
+//! member begins with are borrowed from its files until then.
 //!
 //! Unit tests run with tiny chunks, leaves, segments and slices, so that short tests cross every boundary.
 
@@ -35,6 +36,7 @@ mod packer;
 mod range;
 mod record;
 mod restore;
+mod source;
 mod state;
 mod store;
 #[cfg(test)]
@@ -54,6 +56,7 @@ pub use packer::{Packer, UNPACKED_BYTES_MAX};
 pub use range::is_in_order;
 pub(crate) use range::{has_filters, is_default_order};
 pub use restore::RestoreError;
+pub(crate) use source::Source;
 pub use store::{Store, WriteTxn};
 pub(crate) use view::StoredRow;
 pub use view::{Pin, View};

@@ -16,6 +16,7 @@ use quorate_proto::mvccpb::KeyValue;
 use super::checksum;
 use super::compression::{Base, Compressor, Dictionary};
 use super::record::{self, Fields};
+use super::source::Source;
 
 /// A byte for the length of the tail, and the checksum.
 const TRAILER_BYTES: usize = 5;
@@ -36,6 +37,39 @@ pub(crate) struct Stored {
 }
 
 impl Stored {
+    /// A record whose value stays where it is; `None` for one that cannot be packed.
+    pub(super) fn borrowing(encoded: &Bytes, source: &Arc<Source>) -> Option<Self> {
+        let plain = Plain::of(encoded)?;
+        let value = encoded.slice_ref(plain.value);
+        Some(Self::around(plain.head, value, plain.tail, source))
+    }
+
+    /// The same of a put, whose value is not empty.
+    pub(super) fn borrowing_put(
+        key: &[u8],
+        numbers: &Fields,
+        value: Bytes,
+        source: &Arc<Source>,
+    ) -> Self {
+        let mut around = Vec::with_capacity(record::len_max(key, &[]));
+        record::encode_head(&mut around, key, numbers, value.len());
+        let head_len = around.len();
+        record::encode_tail(&mut around, numbers);
+        let (head, tail) = around.split_at(head_len);
+        Self::around(head, value, tail, source)
+    }
+
+    fn around(head: &[u8], value: Bytes, tail: &[u8], source: &Arc<Source>) -> Self {
+        let parts = [head, &value, tail].into_iter();
+        let checksum = parts.fold(0, crc32c::crc32c_append).to_le_bytes();
+        let tail_len = u8::try_from(tail.len()).expect("a packed record has a short tail");
+        let source = Arc::clone(source);
+        Self {
+            bytes: [head, tail, &[tail_len], &checksum].concat().into(),
+            base: Some(Arc::new(Base::Borrowed { value, source })),
+        }
+    }
+
     /// Goes on with a CRC-32C over the record that was put, without opening it.
     pub(super) fn append_checksum(&self, crc: u32) -> u32 {
         match self.base {
@@ -169,26 +203,39 @@ fn open(packed: &[u8], base: &Base) -> Bytes {
     Bytes::from(record)
 }
 
-fn append(packed: &[u8], base: &Base, out: &mut Vec<u8>) {
-    assemble(packed, out, |difference, out| match difference {
+/// Appends the record that was put.
+///
+/// # Panics
+/// If its value is another one by now. The member has lost data then, and must not go on.
+pub(super) fn append(packed: &[u8], base: &Base, out: &mut Vec<u8>) {
+    let is_sound = assemble(packed, out, |difference, out| match difference {
         [] => base.append_to(out),
         _ => base.open().append_with(difference, out),
     });
+    if let Some(source) = base.source() {
+        assert!(
+            is_sound,
+            "{}: the value of revision {} has changed on the disk since the file was checked",
+            source.name,
+            fields(packed, true).modified
+        );
+    }
+    assert!(is_sound, "a packed record opens to what it was");
 }
 
-/// Appends the record that was put, whose value `append_value` makes of the difference.
-fn assemble(packed: &[u8], out: &mut Vec<u8>, append_value: impl FnOnce(&[u8], &mut Vec<u8>)) {
+/// Appends the record whose value `append_value` makes of the difference; whether that is the one that was put.
+fn assemble(
+    packed: &[u8],
+    out: &mut Vec<u8>,
+    append_value: impl FnOnce(&[u8], &mut Vec<u8>),
+) -> bool {
     let parts = Parts::of(packed);
     let start = out.len();
     out.reserve(parts.record_len());
     out.extend_from_slice(parts.head);
     append_value(parts.difference, out);
     out.extend_from_slice(parts.tail);
-    assert_eq!(
-        (out.len() - start, crc32c::crc32c(&out[start..])),
-        (parts.record_len(), parts.checksum),
-        "a packed record opens to what it was"
-    );
+    (out.len() - start, crc32c::crc32c(&out[start..])) == (parts.record_len(), parts.checksum)
 }
 
 /// A record that can be packed.
@@ -237,9 +284,9 @@ impl<'a> Plain<'a> {
             out.extend_from_slice(part);
         }
         let mut opened = Vec::new();
-        assemble(&out[start..], &mut opened, append_value);
+        let is_sound = assemble(&out[start..], &mut opened, append_value);
         assert!(
-            opened == self.encoded,
+            is_sound && opened == self.encoded,
             "a packed record opens to what it was"
         );
     }

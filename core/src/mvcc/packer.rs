@@ -3,7 +3,7 @@
 //! A driver calls [`Packer::step`] on whatever thread it likes, whenever it likes. No answer of the store depends on how
 //! far that has come, only the memory that it takes. Any number of packers may work at once. Where they fall too far behind,
 //! whoever adds rows packs, too ([`catch_up`]). The newest chunks are left as they are, since watches and updates read their
-//! rows right away.
+//! rows right away. Values that are borrowed from files come first: later versions are to be differences from them.
 //!
 //! ```text
 //! take a full chunk, in order of age │ compress, open, compare │ put it back, if the old one is still there
@@ -15,17 +15,20 @@ use std::sync::Arc;
 use super::arena::Arena;
 use super::arena::repack::{Form, Next, Repacked, Unpacked};
 use super::compression::{Base, Dictionary};
-use super::packed::Encoder;
+use super::packed::{self, Encoder};
 use super::record;
 use super::state::Shared;
 use super::training::Trainer;
 
 /// Bytes of rows that may wait to be packed: what a store takes at most beyond its size at rest. Most stores are smaller, and
-/// neither their start nor a burst of writes waits for packing.
+/// no burst of writes waits for packing there.
 pub const UNPACKED_BYTES_MAX: usize = if cfg!(test) { 4 << 10 } else { 512 << 20 };
 
 /// Shorter values are not worth packing.
 pub(super) const VALUE_BYTES_MIN: usize = if cfg!(test) { 16 } else { 1 << 10 };
+
+/// The memory of a file is given back each time that so much of it was read.
+const RELEASE_BYTES: usize = if cfg!(test) { 4 << 10 } else { 16 << 20 };
 
 /// How rows are chosen.
 #[derive(Clone, Copy, Debug)]
@@ -79,11 +82,6 @@ impl Packer {
         Self { worker, ..self }
     }
 
-    /// One more for the same store, for another thread.
-    pub fn another(&self) -> Self {
-        Self::new(Arc::clone(&self.shared))
-    }
-
     /// Packs the next chunk: under a millisecond, but now and then a tenth of a second, to learn what values have in common.
     /// Returns whether there may be more to do.
     pub fn step(&mut self) -> bool {
@@ -124,7 +122,7 @@ pub(super) fn catch_up(shared: &Shared) {
         ..Worker::new(USUAL)
     };
     while is_behind(&shared.read().arena) {
-        let next = worker.next(&mut shared.write().arena);
+        let next = worker.next_in_memory(&mut shared.write().arena);
         match next {
             Next::Nothing => return,
             Next::Skipped => {}
@@ -143,6 +141,8 @@ struct Worker {
     choice: Choice,
     encoder: Encoder,
     trainer: Option<Trainer>,
+    /// Borrowed bytes that were read since memory was last given back.
+    unreleased_bytes: usize,
 }
 
 impl Worker {
@@ -151,10 +151,24 @@ impl Worker {
             choice,
             encoder: Encoder::new(choice.value_bytes_min, choice.gain_wanted),
             trainer: Some(Trainer::new(choice.learn_bytes)),
+            unreleased_bytes: 0,
         }
     }
 
     fn next(&self, arena: &mut Arena) -> Next {
+        // Files can wait, and writers are not to.
+        if arena.unpacked_bytes() > UNPACKED_BYTES_MAX / 2
+            && let next @ (Next::Chunk(_) | Next::Skipped) = self.next_in_memory(arena)
+        {
+            return next;
+        }
+        match arena.next_borrowing(self.choice.value_bytes_min) {
+            Next::Nothing => self.next_in_memory(arena),
+            next => next,
+        }
+    }
+
+    fn next_in_memory(&self, arena: &mut Arena) -> Next {
         if self.choice.newest_chunks == 0 {
             arena.seal_all();
         }
@@ -170,6 +184,7 @@ impl Worker {
     fn pack(&mut self, chunk: &Unpacked) -> Option<Repacked> {
         let mut repacked = Repacked::default();
         let mut has_changed = false;
+        let dictionary = chunk.dictionary.as_deref();
         for (record, form) in chunk.records() {
             let start = repacked.bytes.len();
             let base = match form {
@@ -180,10 +195,15 @@ impl Worker {
                 }
                 Form::Plain(earlier) => {
                     let earlier = repacked.base_of(earlier);
-                    let dictionary = chunk.dictionary.as_deref();
                     let base = self.pack_record(record, earlier, dictionary, &mut repacked.bytes);
                     has_changed |= base.is_some();
                     base
+                }
+                Form::Borrowed(borrowed, earlier) => {
+                    has_changed = true;
+                    let (record, earlier) =
+                        (self.fetch(record, borrowed), repacked.base_of(earlier));
+                    self.pack_record(&record, earlier, dictionary, &mut repacked.bytes)
                 }
             };
             repacked.note(start, base)?;
@@ -191,6 +211,20 @@ impl Worker {
         // Allocators do not take back the rest of a list that has doubled too far.
         repacked.bytes = repacked.bytes.as_slice().to_vec();
         has_changed.then_some(repacked)
+    }
+
+    /// The record with its value out of the file.
+    fn fetch(&mut self, record: &[u8], borrowed: &Base) -> Vec<u8> {
+        let mut opened = Vec::new();
+        packed::append(record, borrowed, &mut opened);
+        self.unreleased_bytes += opened.len();
+        if self.unreleased_bytes >= RELEASE_BYTES
+            && let Some(source) = borrowed.source()
+        {
+            self.unreleased_bytes = 0;
+            source.release();
+        }
+        opened
     }
 
     /// Appends the record: packed, with the base that is returned, or as it is.

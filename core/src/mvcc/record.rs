@@ -32,11 +32,25 @@ pub(super) struct Fields {
 
 /// Appends the record of a put.
 pub(super) fn encode(out: &mut Vec<u8>, key: &[u8], numbers: &Fields, value: &[u8]) {
+    encode_head(out, key, numbers, value.len());
+    out.extend_from_slice(value);
+    encode_tail(out, numbers);
+}
+
+/// Appends all of it that stands before the bytes of its value.
+pub(super) fn encode_head(out: &mut Vec<u8>, key: &[u8], numbers: &Fields, value_len: usize) {
     put_bytes(out, TAG_KEY, key);
     put_number(out, TAG_CREATE, numbers.create);
     put_number(out, TAG_MODIFIED, numbers.modified);
     put_number(out, TAG_VERSION, numbers.version);
-    put_bytes(out, TAG_VALUE, value);
+    if value_len > 0 {
+        out.push(TAG_VALUE);
+        put_varint(out, value_len as u64);
+    }
+}
+
+/// Appends what stands after them.
+pub(super) fn encode_tail(out: &mut Vec<u8>, numbers: &Fields) {
     put_number(out, TAG_LEASE, numbers.lease);
 }
 

@@ -1,6 +1,7 @@
-//! The store from the rows of a database image: rows are appended as they come, then sorted once by key.
+//! The store from the rows of a database image: rows are appended as they come, then sorted once by key. Long values
+//! stay in the image until they are packed.
 
-use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -9,8 +10,10 @@ use super::arena::{Arena, LONE_RECORD_BYTES, Lane, Location, NewRow};
 use super::compact;
 use super::heads;
 use super::index::{Headed, Index};
-use super::packer::{self, Packer, VALUE_BYTES_MIN};
+use super::packed::Stored;
+use super::packer::VALUE_BYTES_MIN;
 use super::record;
+use super::source::Source;
 use super::store::Store;
 use crate::museum::{self, Bug};
 use crate::types::{LeaseId, Revision};
@@ -50,26 +53,24 @@ impl Store {
         scheduled: Option<Revision>,
         finished: Option<Revision>,
     ) -> Result<Restored, RestoreError<E>> {
-        Self::restore_with_help(rows, scheduled, finished, drop)
+        Self::restore_from(&Source::new("the image", None), rows, scheduled, finished)
     }
 
-    /// The same. Once the rows are so many that they are packed as they come, `help` gets a packer for other threads.
-    pub(crate) fn restore_with_help<E>(
+    /// The same of rows that lie in this file.
+    pub(crate) fn restore_from<E>(
+        source: &Arc<Source>,
         rows: impl Iterator<Item = Result<Row, E>>,
         scheduled: Option<Revision>,
         finished: Option<Revision>,
-        help: impl FnOnce(Packer),
     ) -> Result<Restored, RestoreError<E>> {
         let is_lost =
             scheduled.or(finished).is_some() && museum::strikes(Bug::LoneDeletionUnindexed);
         let finished = finished.filter(|_| !is_lost);
         let mut store = Self::new();
-        let (mut packer, mut help) = (store.view().packer(), Some(help));
         let mut state = store.shared.write();
         let mut unsorted = Unsorted::default();
         let mut leased = Vec::new();
         let mut last = (0, -1);
-        let mut long_rows = LongRows::default();
         for row in rows {
             let row = row.map_err(RestoreError::Source)?;
             let (main, sub) = (row.main, row.sub);
@@ -83,7 +84,8 @@ impl Store {
             last = (main, sub);
             let fields =
                 record::parse(&row.key_value).ok_or(RestoreError::Damaged { main, sub })?;
-            let location = append(&mut state.arena, &row);
+            let is_long = fields.value.len() >= VALUE_BYTES_MIN;
+            let location = append(&mut state.arena, &row, is_long.then_some(source));
             state.history.push(last, location);
             let image_bytes = state.image_row_bytes(location);
             state.image_bytes += image_bytes;
@@ -92,17 +94,6 @@ impl Store {
             }
             let key = &row.key_value[fields.key];
             unsorted.push(key, row.main, location);
-            if fields.value.len() >= VALUE_BYTES_MIN {
-                long_rows.link(&mut state.arena, key, location);
-            }
-            if packer::is_behind(&state.arena) {
-                drop(state);
-                if let Some(help) = help.take() {
-                    help(packer.another());
-                }
-                while packer.step() && packer::is_behind(&store.shared.read().arena) {}
-                state = store.shared.write();
-            }
         }
         state.newest = last.0;
         let (rows, prefix_len) = unsorted.finish(&state.arena);
@@ -140,7 +131,8 @@ impl Store {
     }
 }
 
-fn append(arena: &mut Arena, row: &Row) -> Location {
+/// Adds a row, whose value is borrowed if there is a source.
+fn append(arena: &mut Arena, row: &Row, source: Option<&Arc<Source>>) -> Location {
     let new = NewRow {
         previous: Location::NONE,
         main: row.main,
@@ -148,27 +140,17 @@ fn append(arena: &mut Arena, row: &Row) -> Location {
         tombstone: row.tombstone,
     };
     let encoded = &row.key_value;
+    if let Some(record) = source.and_then(|source| Stored::borrowing(encoded, source)) {
+        return arena.append_stored(Lane::New, new, record);
+    }
     if encoded.len() >= LONE_RECORD_BYTES {
-        // A copy: the view would keep all of the image in memory.
-        return arena.append_lone(new, Bytes::copy_from_slice(encoded));
+        // A copy: the view would keep all of the image for ever.
+        let (bytes, base) = (Bytes::copy_from_slice(encoded), None);
+        return arena.append_stored(Lane::New, new, Stored { bytes, base });
     }
     arena.append(Lane::New, new, encoded.len(), |out| {
         out.extend_from_slice(encoded)
     })
-}
-
-/// The newest long row so far, by the checksum of its key. Packers look for the version before a row long before [`link`]
-/// has made the true chains.
-#[derive(Default)]
-struct LongRows(BTreeMap<u32, Location>);
-
-impl LongRows {
-    fn link(&mut self, arena: &mut Arena, key: &[u8], row: Location) {
-        let earlier = self.0.insert(crc32c::crc32c(key), row);
-        if let Some(earlier) = earlier.filter(|earlier| arena.key(*earlier) == key) {
-            arena.set_previous(row, earlier);
-        }
-    }
 }
 
 /// Rows as they come. Their heads are made while their records are at hand.
@@ -186,9 +168,8 @@ impl Unsorted {
         // The empty key of a revision bump does not count.
         if !key.is_empty() {
             let prefix = self.prefix.get_or_insert_with(|| key.to_vec());
-            let len = heads::common(prefix, key).len();
-            if len < prefix.len() {
-                prefix.truncate(len);
+            if !key.starts_with(prefix) {
+                prefix.truncate(heads::common(prefix, key).len());
                 self.outdated = self.rows.len();
             }
         }

@@ -10,7 +10,7 @@ use std::sync::{OnceLock, RwLock, RwLockReadGuard, RwLockWriteGuard, TryLockErro
 use bytes::Bytes;
 
 use super::HashKv;
-use super::arena::{Arena, LONE_RECORD_BYTES, Lane, Location, NewRow};
+use super::arena::{Arena, Lane, Location, NewRow};
 use super::history::History;
 use super::hurry::{Hurried, Hurry};
 use super::index::{Index, Place};
@@ -392,9 +392,8 @@ impl State {
         old_lease
     }
 
-    /// Adds a put whose long record was encoded beforehand.
-    pub(super) fn put_lone(&mut self, revision: (i64, i64), key: &[u8], encoded: Bytes) {
-        assert!(encoded.len() >= LONE_RECORD_BYTES, "a lone record is long");
+    /// Adds a put whose record was made beforehand.
+    pub(super) fn put_stored(&mut self, revision: (i64, i64), key: &[u8], record: Stored) {
         let found = self.index.find(&self.arena, key);
         let newest = found.map_or(Location::NONE, |place| self.index.row(place));
         let row = NewRow {
@@ -403,7 +402,7 @@ impl State {
             sub: revision.1,
             tombstone: false,
         };
-        let location = self.arena.append_lone(row, encoded);
+        let location = self.arena.append_stored(Lane::New, row, record);
         self.link(found, key, revision, location);
     }
 

@@ -12,6 +12,8 @@ use super::compact::Job;
 use super::counts::Counts;
 use super::packed::Stored;
 use super::range::{self, Count};
+use super::record::Fields;
+use super::source::Source;
 use super::state::{KeyRange, Shared, State};
 use super::view::View;
 use super::{compare, packer, record};
@@ -31,6 +33,8 @@ pub struct Store {
     pub(super) is_held: bool,
     /// Whether the last transaction left more unpacked than may be.
     is_behind: bool,
+    /// Where the values of puts lie, while that is a file.
+    source: Option<Arc<Source>>,
     /// How it was used; what another store did before it took this one's place is not counted.
     pub(super) counts: Counts,
 }
@@ -49,6 +53,7 @@ impl Store {
             jobs: VecDeque::new(),
             is_held: false,
             is_behind: false,
+            source: None,
             counts: Counts::default(),
         }
     }
@@ -95,6 +100,11 @@ impl Store {
         found.map(Stored::decode)
     }
 
+    /// From now on the values of puts lie in this file, and long ones are left there; or no longer.
+    pub(crate) fn borrow_from(&mut self, source: Option<Arc<Source>>) {
+        self.source = source;
+    }
+
     /// Begins a transaction.
     pub fn begin(&mut self) -> WriteTxn<'_> {
         if std::mem::take(&mut self.is_behind) {
@@ -109,6 +119,7 @@ impl Store {
             did: Counts::default(),
             counts: &mut self.counts,
             is_behind: &mut self.is_behind,
+            source: self.source.as_ref(),
         }
     }
 
@@ -162,6 +173,7 @@ pub struct WriteTxn<'a> {
     /// Where that is added at the end.
     counts: &'a mut Counts,
     is_behind: &'a mut bool,
+    source: Option<&'a Arc<Source>>,
 }
 
 impl<'a> WriteTxn<'a> {
@@ -188,13 +200,30 @@ impl<'a> WriteTxn<'a> {
 
     /// Writes a key; returns the lease that it had, 0 for none.
     pub fn put(&mut self, key: &[u8], value: &[u8], lease: LeaseId) -> LeaseId {
-        self.did.puts += 1;
-        self.did.put_bytes += (key.len() + value.len()) as u64;
+        self.count_put(key, value);
         if key.len() + value.len() >= LONE_RECORD_BYTES {
-            return self.put_long(key, value, lease);
+            return self.put_long(key, lease, |numbers| {
+                let mut encoded = Vec::with_capacity(record::len_max(key, value));
+                record::encode(&mut encoded, key, numbers, value);
+                encoded.shrink_to_fit();
+                let (bytes, base) = (Bytes::from(encoded), None);
+                Stored { bytes, base }
+            });
         }
         let revision = self.take_revision();
         LeaseId(self.state().put(revision, key, value, lease.0))
+    }
+
+    /// The same with a value that may be kept instead of copied; see [`Store::borrow_from`].
+    pub(crate) fn put_shared(&mut self, key: &[u8], value: &Bytes, lease: LeaseId) -> LeaseId {
+        let is_long = value.len() >= packer::VALUE_BYTES_MIN;
+        let Some(source) = self.source.filter(|_| is_long) else {
+            return self.put(key, value, lease);
+        };
+        self.count_put(key, value);
+        self.put_long(key, lease, |numbers| {
+            Stored::borrowing_put(key, numbers, value.clone(), source)
+        })
     }
 
     /// Deletes keys, calling `deleted` with each and its lease, in key order; returns their number.
@@ -234,16 +263,24 @@ impl<'a> WriteTxn<'a> {
         self.revision()
     }
 
-    /// A long record is encoded without holding the lock.
-    fn put_long(&mut self, key: &[u8], value: &[u8], lease: LeaseId) -> LeaseId {
+    fn count_put(&mut self, key: &[u8], value: &[u8]) {
+        self.did.puts += 1;
+        self.did.put_bytes += (key.len() + value.len()) as u64;
+    }
+
+    /// A long record is made without holding the lock.
+    fn put_long(
+        &mut self,
+        key: &[u8],
+        lease: LeaseId,
+        make: impl FnOnce(&Fields) -> Stored,
+    ) -> LeaseId {
         self.guard = None;
         let revision = self.take_revision();
         let (mut numbers, old_lease) = self.shared.read().numbers(key, revision.0);
         numbers.lease = lease.0;
-        let mut encoded = Vec::with_capacity(record::len_max(key, value));
-        record::encode(&mut encoded, key, &numbers, value);
-        encoded.shrink_to_fit();
-        self.state().put_lone(revision, key, Bytes::from(encoded));
+        let record = make(&numbers);
+        self.state().put_stored(revision, key, record);
         LeaseId(old_lease)
     }
 

@@ -10,6 +10,7 @@ use crate::apply::{Applied, ApplyError, entry};
 use crate::boundary::{Output, Response};
 use crate::consensus;
 use crate::error::RequestError;
+use crate::mvcc::Source;
 use crate::types::{Index, MemberId, Term, Ticket};
 
 impl Node {
@@ -17,7 +18,11 @@ impl Node {
         let Some(last) = entries.last().map(|entry| Index(entry.index)) else {
             return;
         };
-        self.measured.begin_batch();
+        self.measured.begin_batch(last > self.recovered_last);
+        // What was in the log at the start lies in its mapped files.
+        let is_replayed = self.state.index < self.recovered_last;
+        let source = is_replayed.then(|| Source::new("member/wal", None));
+        self.state.store.borrow_from(source);
         for entry in entries {
             // A checkpoint may be ahead of the log's snapshot record: these are in the state already.
             if entry.index <= self.state.index.0 {
@@ -130,7 +135,7 @@ impl Node {
     /// Logins that were in the log before this process began are over: its restart would make them last longer.
     fn announce_tokens(&mut self) {
         let changes = self.state.auth.take_token_changes();
-        if self.state.index > self.logins_after {
+        if self.state.index > self.recovered_last {
             self.out.extend(changes.into_iter().map(Output::Token));
         }
     }

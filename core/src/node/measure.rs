@@ -58,12 +58,14 @@ pub(super) struct Measured {
     /// The end of the request before, in the same batch: reading the clock costs a tenth of what applying a put does.
     ended: Option<Duration>,
     applied: Vec<Applied>,
+    /// Whether the stopwatch is left alone in this batch.
+    is_untimed: bool,
 }
 
 impl Measured {
-    /// A batch of requests begins.
-    pub(super) fn begin_batch(&mut self) {
-        self.ended = None;
+    /// A batch of requests begins. Those of an earlier process are not timed: they were then.
+    pub(super) fn begin_batch(&mut self, is_timed: bool) {
+        (self.ended, self.is_untimed) = (None, !is_timed);
     }
 
     /// When the next request of the batch begins, if durations are measured.
@@ -72,7 +74,8 @@ impl Measured {
     }
 
     fn now(&self) -> Option<Duration> {
-        self.stopwatch.map(|stopwatch| stopwatch())
+        let stopwatch = self.stopwatch.filter(|_| !self.is_untimed);
+        stopwatch.map(|stopwatch| stopwatch())
     }
 
     /// Notes a request that was applied.

@@ -129,7 +129,7 @@ pub struct Node {
     /// What the members run, as the shell learned of the others; `None` for one that cannot be reached.
     member_versions: BTreeMap<u64, Option<MajorMinor>>,
     /// Entries up to here were in the log before this process began.
-    logins_after: Index,
+    recovered_last: Index,
     /// Set once: nothing happens any more.
     stopped: bool,
 }
@@ -196,7 +196,7 @@ impl Node {
             is_bootstrap,
         } = recovered;
         // Not the commit index: it reaches the disk later than what it commits.
-        let logins_after = entries
+        let recovered_last = entries
             .last()
             .map_or(snapshot_index, |entry| Index(entry.index));
         let bootstrap = is_bootstrap.then(|| (entries.clone(), hard_state));
@@ -240,7 +240,7 @@ impl Node {
             removed: Arc::default(),
             alarms: Arc::default(),
             member_versions: BTreeMap::from([(config.member.0, major_minor(ETCD_VERSION))]),
-            logins_after,
+            recovered_last,
             stopped: false,
             state,
             config,

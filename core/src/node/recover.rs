@@ -47,6 +47,11 @@ impl LogContents {
     pub fn is_unfinished_founding(&self) -> bool {
         self.hard_state.is_empty() && self.snapshot_index == Index(0)
     }
+
+    /// [`Recovered::request_ids_begin_ms`], which looks at every entry, for who still waits for the image.
+    pub fn request_ids_begin_ms(&self, member: MemberId, unix_ms: u64, entropy: u64) -> u64 {
+        request_ids::begin_ms(member, unix_ms, entropy, &self.entries)
+    }
 }
 
 impl Recovered {

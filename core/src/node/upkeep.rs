@@ -17,6 +17,9 @@ pub(super) const COMPACT_INTERVAL: Duration = Duration::from_millis(2);
 /// Leases revoked at most per flush; the lessor paces them.
 const REVOKES_PER_FLUSH: usize = 500;
 
+/// Before it campaigns, raft-rs copies all entries that are still to be applied: more than these are applied first.
+const CAMPAIGN_UNAPPLIED_MAX: u64 = 10_000;
+
 /// The member's own proposals.
 #[derive(Debug)]
 pub(super) struct Upkeep {
@@ -50,7 +53,7 @@ impl Node {
         if self.leaving.is_some() {
             return;
         }
-        if !self.consensus.is_leader() && self.consensus.is_single_voter() {
+        if !self.consensus.is_leader() && self.consensus.is_single_voter() && !self.replays_much() {
             self.consensus.campaign();
         }
         if !self.may_propose_own() {

@@ -8,7 +8,6 @@ use crate::apply::{self, State};
 use crate::checkpoint::{self, DATABASE, DIRECTORY, SettleError};
 use crate::disk::{Content, Disk, DiskError, DiskErrorKind, DiskFile as _};
 use crate::lease;
-use crate::mvcc::Packer;
 use crate::node::{LogContents, RecoverError, Recovered};
 use crate::wal::{self, Metadata, Repair, Wal, WalError};
 
@@ -47,17 +46,25 @@ pub struct ReadAhead(pub(super) State);
 /// none, if an image that has arrived may yet take its place, or if it cannot be read: [`Found::recover`] then does so
 /// itself, or says why not.
 ///
-/// Packing takes most of the time of a large image. For such a one `help` gets a packer, which other threads may work with.
+/// `both` is to run two jobs, side by side if it can: the check of the image's seal, and the reading of its rows.
 pub fn read_ahead<D: Disk>(
     disk: &mut D,
     lease: lease::Config,
-    help: impl FnOnce(Packer),
+    both: impl FnOnce(&mut (dyn FnMut() + Send), &mut dyn FnMut()),
 ) -> Option<ReadAhead> {
     let is_settled = checkpoint::is_settled(disk).ok()?;
-    let image = read_image(disk).ok()?.filter(|_| is_settled)?;
-    apply::state_with_help(image, lease, help)
-        .ok()
-        .map(ReadAhead)
+    // A map for each: both give back the memory of what they have read.
+    let mut checked = read_image(disk).ok()?.filter(|_| is_settled)?;
+    let read = read_image(disk).ok()??;
+    let (mut is_whole, mut state) = (false, None);
+    let mut check = || {
+        let bytes = checked.bytes().clone();
+        is_whole = checkpoint::check_seal(bytes, |bytes| checked.on_read(bytes)).is_ok();
+    };
+    both(&mut check, &mut || {
+        state = apply::unchecked_state_of(read.clone(), lease).ok();
+    });
+    state.filter(|_| is_whole).map(ReadAhead)
 }
 
 /// Why a member's disk cannot be opened.

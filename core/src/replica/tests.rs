@@ -112,6 +112,28 @@ fn live(disk: &TestDisk, answered: &mut u64) -> Result<(), OpenError> {
     Ok(())
 }
 
+fn one_by_one(check: &mut (dyn FnMut() + Send), read: &mut dyn FnMut()) {
+    read();
+    check();
+}
+
+#[test]
+fn an_image_that_has_changed_is_not_read_ahead() {
+    let mut disk = TestDisk::default();
+    live(&disk, &mut 0).expect("nothing fails");
+    let is_read =
+        |disk: &mut TestDisk| read_ahead(disk, lease::Config::default(), one_by_one).is_some();
+    assert!(is_read(&mut disk));
+    let mut file = disk.open(DATABASE).unwrap();
+    let whole = file.read().unwrap();
+    // All but the two meta pages.
+    for at in (8192..whole.len()).step_by(7) {
+        file.write_at(at as u64, &[whole[at] ^ 1]).unwrap();
+        assert!(!is_read(&mut disk), "byte {at}");
+        file.write_at(at as u64, &[whole[at]]).unwrap();
+    }
+}
+
 #[test]
 fn what_was_answered_is_there_wherever_the_power_goes() {
     let (mut recoveries, mut read_before) = (0, 0);
@@ -123,7 +145,7 @@ fn what_was_answered_is_there_wherever_the_power_goes() {
         for seed in 0..12 {
             let mut disk = disk.power_loss(&mut Random(seed));
             let place = format!("operation {operation}, seed {seed}, {answered} answered");
-            let ahead = read_ahead(&mut disk, lease::Config::default(), drop);
+            let ahead = read_ahead(&mut disk, lease::Config::default(), one_by_one);
             let found = match opened(&disk).unwrap_or_else(|error| panic!("{place}: {error}")) {
                 Opened::Ready(found) => found,
                 Opened::Empty(_) | Opened::Begun(_) => {

@@ -77,6 +77,7 @@ pub fn recover<D: Disk>(mut disk: D, options: Options) -> Result<Recovered<D>, W
         .last()
         .expect("there is a snapshot to begin at")
         .index;
+    let kept = scan.take_entries_after(begin);
     let metadata = scan.metadata.expect("each segment's head holds metadata");
     let identity = etcdserverpb::Metadata::decode(metadata.clone())
         .map_err(|error| Fault::new("metadata", error.to_string()).at(&last.path, 0))?;
@@ -113,7 +114,10 @@ pub fn recover<D: Disk>(mut disk: D, options: Options) -> Result<Recovered<D>, W
         },
         snapshots,
         hard_state: wal.hard_state,
-        entries: wal.read_entries(begin.next(), Index(u64::MAX), u64::MAX)?,
+        entries: match kept {
+            Some(entries) => entries,
+            None => wal.read_entries(begin.next(), Index(u64::MAX), u64::MAX)?,
+        },
         older: wal.log.terms_up_to(begin),
         wal,
         repair,
@@ -134,6 +138,8 @@ fn scan_segments<F: DiskFile>(segments: &mut [Segment<F>]) -> Result<(Scan, Tail
         tail = scan.add_segment(&segment.path, segment.sequence, &mut content, is_last)?;
         segment.length = tail.length;
         content.release();
+        // Entries that were kept bring some of it back.
+        segment.read = Some((content, tail.length as usize));
     }
     let last = segments.last_mut().expect("there is a segment");
     drop_unfinished_snapshot(&mut scan, last, &mut tail)?;

@@ -3,7 +3,7 @@
 //! This module owns the verdict on each frame: good, the end, a torn tail, or damage. It only reads.
 
 use bytes::Bytes;
-use quorate_proto::raftpb::HardState;
+use quorate_proto::raftpb::{Entry, HardState};
 use quorate_proto::walpb;
 
 use super::error::WalError;
@@ -34,6 +34,8 @@ pub(super) struct Scan {
     /// The offset of the last seed in its segment, which is the last segment, since each begins with one. What lies
     /// before it was synced, without an error, by the writer of the seed.
     pub(super) seed_offset: u64,
+    /// The last entries that follow each other, after the last snapshot record: most often all that is to be replayed.
+    entries: Vec<Entry>,
     /// The last record.
     last: Option<Position>,
 }
@@ -209,7 +211,8 @@ impl Scan {
                 _ => self.metadata = Some(metadata),
             },
             Content::Entry(entry) => {
-                self.add_entry(Index(entry.index), Term(entry.term), position)?
+                self.add_entry(Index(entry.index), Term(entry.term), position)?;
+                self.keep(entry);
             }
             Content::State(state) => self.add_state(state)?,
             Content::Snapshot(snapshot) => self.add_snapshot(snapshot, position),
@@ -217,7 +220,24 @@ impl Scan {
         Ok(())
     }
 
+    /// Keeps an entry in the place of all from its index on.
+    fn keep(&mut self, entry: Entry) {
+        let first = self.entries.first().map_or(entry.index, |it| it.index);
+        let place = entry.index.checked_sub(first);
+        let place = place.filter(|place| *place <= self.entries.len() as u64);
+        self.entries.truncate(place.unwrap_or(0) as usize);
+        self.entries.push(entry);
+    }
+
+    /// The entries of the log after this index, if just these were kept; otherwise they have to be read again.
+    pub(super) fn take_entries_after(&mut self, index: Index) -> Option<Vec<Entry>> {
+        let entries = std::mem::take(&mut self.entries);
+        let kept = (Index(entries.first()?.index), Index(entries.last()?.index));
+        (kept == (index.next(), self.log.last())).then_some(entries)
+    }
+
     fn add_snapshot(&mut self, snapshot: walpb::Snapshot, position: Position) {
+        self.entries.retain(|entry| entry.index > snapshot.index);
         let (index, term) = (Index(snapshot.index), Term(snapshot.term));
         if self.log.is_restarted_by(index, term) {
             self.pending.push(Pending {
@@ -279,6 +299,7 @@ impl Scan {
         if let Some(before) = pending.before {
             self.log = before;
         }
+        self.entries.clear();
         self.checksum = Some(pending.position.checksum);
         self.snapshots
             .retain(|snapshot| snapshot.index != pending.index.0);

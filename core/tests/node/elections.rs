@@ -1,8 +1,8 @@
 //! How long a process that has just begun waits for a leader.
 
-use quorate_core::Time;
 use quorate_core::boundary::{Config, Input, Output};
 use quorate_core::node::{Node, Recovered};
+use quorate_core::{MemberId, Time};
 use quorate_proto::raftpb::MessageType;
 
 use super::cluster::{Cluster, TICK};
@@ -31,4 +31,75 @@ fn the_first_election_timeout_is_short_unless_the_member_is_patient() {
     let (hasty, patient) = (ticks_of_waiting(Node::new), ticks_of_waiting(Node::patient));
     // A timeout has 10 to 19 ticks, of which a process in a hurry counts nine at once.
     assert!(hasty < 10 && patient >= 10, "{hasty} and {patient}");
+}
+
+/// A new process of a member, as the server begins it.
+fn restart(cluster: &mut Cluster, id: u64) {
+    let recovered = cluster.recovered(id);
+    let mut node = Node::patient(cluster.config(id), recovered, cluster.now);
+    node.stand_again();
+    cluster.nodes.insert(id, node);
+}
+
+/// Half an election timeout passes.
+fn wait(cluster: &mut Cluster) {
+    let until = cluster.now.after(5 * TICK);
+    while cluster.now < until {
+        cluster.step();
+    }
+}
+
+#[test]
+fn after_all_were_down_the_last_leader_leads_as_soon_as_it_reaches_the_others() {
+    for is_reached in [true, false] {
+        let mut cluster = Cluster::new(3);
+        let leader = cluster.leader();
+        let term = cluster.status(leader).term;
+        cluster.network.clear();
+        (1..=3).for_each(|id| restart(&mut cluster, id));
+        if !is_reached {
+            cluster.cut_off = vec![leader];
+            cluster.step();
+            cluster.step();
+            cluster.cut_off.clear();
+            cluster.step();
+            assert!(!cluster.nodes.values().any(Node::is_leader));
+            let (member, is_active) = (MemberId(leader % 3 + 1), true);
+            cluster.handle(leader, Input::PeerActivity { member, is_active });
+        }
+        wait(&mut cluster);
+        assert!(cluster.nodes[&leader].is_leader());
+        assert_eq!(cluster.status(leader).term.0, term.0 + 1);
+    }
+}
+
+#[test]
+fn the_last_leader_disturbs_no_successor() {
+    let mut cluster = Cluster::new(3);
+    let first = cluster.leader();
+    cluster.nodes.remove(&first);
+    cluster.run_until("another leader", |it| {
+        it.nodes.values().any(Node::is_leader)
+    });
+    let second = cluster.leader();
+    wait(&mut cluster);
+    let term = cluster.status(second).term;
+    restart(&mut cluster, first);
+    wait(&mut cluster);
+    assert_eq!(cluster.status(first).leader, Some(MemberId(second)));
+    assert_eq!(cluster.status(second).term, term);
+}
+
+#[test]
+fn a_member_that_is_alone_leads_right_after_a_long_replay() {
+    let mut cluster = Cluster::new(1);
+    let tickets: Vec<_> = (0..11_000).map(|_| cluster.put(1, "key", "old")).collect();
+    cluster.answer(tickets[tickets.len() - 1]).unwrap();
+    // By it the log learns that the others are committed.
+    let ticket = cluster.put(1, "key", "new");
+    cluster.answer(ticket).unwrap();
+    cluster.restart(1);
+    cluster.flush(1);
+    assert!(cluster.nodes[&1].is_leader());
+    assert_eq!(cluster.read(1, "key").as_deref(), Some("new"));
 }

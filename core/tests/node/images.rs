@@ -74,3 +74,51 @@ fn a_backup_waits_for_a_compaction_and_holds_off_the_next() {
     let job = image(&mut cluster, next);
     assert!(rows(streamed(&job)) < 10);
 }
+
+#[test]
+fn a_physical_compaction_waits_for_a_backup_however_long_that_takes() {
+    let mut cluster = Cluster::new(1);
+    for value in ["old", "new"] {
+        let ticket = cluster.put(1, "key", value);
+        cluster.answer(ticket).unwrap();
+    }
+    let ticket = cluster.request(1, |_| Request::Image);
+    let job = image(&mut cluster, ticket);
+    let compaction = cluster.compact(1, 3, true);
+    let until = cluster.now.after(2 * cluster.config(1).request_timeout);
+    while cluster.now < until {
+        cluster.step();
+    }
+    assert_eq!(cluster.answers.get(&compaction), None);
+    drop(job);
+    assert!(matches!(
+        cluster.answer(compaction),
+        Ok(Response::Compact(_))
+    ));
+}
+
+#[test]
+fn a_start_copies_long_values_neither_from_the_image_nor_from_the_log() {
+    let mut cluster = Cluster::new(1);
+    let value = "v".repeat(100_000);
+    for key in 0..40 {
+        let ticket = cluster.put(1, &key.to_string(), &value);
+        cluster.answer(ticket).unwrap();
+        if key == 20 {
+            let ticket = cluster.request(1, |_| Request::Checkpoint);
+            cluster.answer(ticket).unwrap();
+        }
+    }
+    cluster.restart(1);
+    for key in ["0", "39"] {
+        assert_eq!(cluster.read(1, key).as_ref(), Some(&value));
+    }
+    let view = cluster.nodes[&1].view();
+    assert!(view.memory_bytes() < value.len());
+    let ticket = cluster.put(1, "new", &value);
+    cluster.answer(ticket).unwrap();
+    assert!(
+        view.memory_bytes() > value.len(),
+        "this one is in no file that is mapped"
+    );
+}

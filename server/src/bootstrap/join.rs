@@ -46,7 +46,7 @@ pub(super) async fn join<D: Disk + Clone>(
     );
     let replica = vacant.begin(metadata)?;
     let recovered = Recovered::joining(lease_config(config));
-    Ok(Beginning { recovered, replica })
+    Ok(Beginning::new(recovered, replica))
 }
 
 /// What the first of them says that answers.

@@ -5,6 +5,7 @@ use std::os::unix::fs::MetadataExt;
 use quorate_core::boundary::Write;
 use quorate_core::checkpoint::bolt::MemoryFile;
 use quorate_core::checkpoint::{self, Contents, MemberRecord};
+use quorate_core::node::{LogContents, Recovered};
 use quorate_core::offline::{Backup, Overseer, Plan};
 use quorate_core::replica::{self, Opened, Replica, Work};
 use quorate_core::types::{ClusterId, Index, MemberId, WriteNumber};
@@ -406,4 +407,40 @@ fn a_log_that_was_recovered_takes_no_memory_after_the_next_batch() {
     carry_out(&mut found.replica, 2);
     assert_eq!(mapped_bytes(directory.path()), 0);
     assert!(read(&found.log.entries), "it is read again when needed");
+}
+
+/// The store of a member that has begun with one long value in its image.
+fn begun_with(disk: &mut MmapDisk, value: &[u8]) -> quorate_core::mvcc::View {
+    let mut store = quorate_core::mvcc::Store::new();
+    store.begin().put(b"key", value, quorate_core::LeaseId(0));
+    let rows = store.view().history((0, 0), 1).into_iter();
+    replica::prepare(disk).unwrap();
+    let file = disk.create(DATABASE, 0).unwrap();
+    let (file, _) = checkpoint::write_image(file, &Contents::default(), rows).unwrap();
+    let image = Some(file.content().unwrap());
+    let recovered = Recovered::from_disk(image, LogContents::default(), Default::default());
+    recovered.unwrap().view()
+}
+
+#[test]
+fn a_borrowed_value_outlives_the_name_of_its_file() {
+    let (_directory, mut disk) = disk();
+    let view = begun_with(&mut disk, &[7; 5_000]);
+    disk.remove(DATABASE).unwrap();
+    assert_eq!(view.get(b"key").unwrap().value, [7; 5_000][..]);
+}
+
+#[test]
+#[should_panic(expected = "member/snap/db: the value of revision 2 has changed on the disk")]
+fn a_borrowed_value_that_is_damaged_is_no_answer() {
+    let (_directory, mut disk) = disk();
+    let view = begun_with(&mut disk, &[7; 5_000]);
+    let mut file = disk.open(DATABASE).unwrap();
+    let at = file
+        .read()
+        .unwrap()
+        .windows(99)
+        .position(|it| it == [7; 99]);
+    file.write_at(at.unwrap() as u64 + 50, &[8]).unwrap();
+    view.get(b"key");
 }

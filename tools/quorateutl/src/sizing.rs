@@ -143,7 +143,7 @@ impl Needed {
         let memory_used = MEMBER_BYTES + taken.memory;
         // The data may grow by half before the next look.
         let grown = taken.image / 2 * 3;
-        // After a start, or a burst of writes.
+        // After a burst of writes.
         let unpacked = grown.min(UNPACKED_BYTES_MAX as u64);
         Self {
             memory_used,

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{Arena, Chunk, Data, Header, Lane, REMOVED};
+use super::{Arena, Chunk, Data, Header, Lane, Location, REMOVED};
 use crate::mvcc::compression::{Base, Dictionary};
 
 /// A sealed chunk whose records are to be packed.
@@ -28,6 +28,8 @@ pub(in crate::mvcc) enum Form {
     Removed,
     Packed(Arc<Base>),
     Plain(Earlier),
+    /// Its value is still in a file.
+    Borrowed(Arc<Base>, Earlier),
 }
 
 /// Where the base is of the version before a row. It is only a hint: a difference from any base is right.
@@ -91,6 +93,24 @@ impl Arena {
             return Next::Nothing;
         };
         self.unpacked_bytes -= len;
+        self.look_at(number, len_min)
+    }
+
+    /// The same for the next chunk that borrows values, however new it is: each keeps a whole file from going.
+    pub(in crate::mvcc) fn next_borrowing(&mut self, len_min: usize) -> Next {
+        for lane in [Lane::New, Lane::Survivors] {
+            let filling = self.filling[lane as usize].and_then(|it| self.chunks[it].as_ref());
+            if self.borrowing.is_empty() && filling.is_some_and(|it| it.borrowed_bytes > 0) {
+                self.close(lane);
+            }
+        }
+        match self.borrowing.pop_front() {
+            Some(number) => self.look_at(number, len_min),
+            None => Next::Nothing,
+        }
+    }
+
+    fn look_at(&self, number: usize, len_min: usize) -> Next {
         // Its place may have been taken by one that is still filled, which will come again.
         let Some(chunk) = &self.chunks[number] else {
             return Next::Skipped;
@@ -98,8 +118,9 @@ impl Arena {
         let Data::Sealed(bytes) = &chunk.data else {
             return Next::Skipped;
         };
-        let wants = |(slot, header): (usize, &Header)| {
-            chunk.range(slot).len() >= len_min && !header.is_removed() && chunk.base(slot).is_none()
+        let wants = |(slot, header): (usize, &Header)| match chunk.base(slot) {
+            Some(base) => base.is_borrowed(),
+            None => chunk.range(slot).len() >= len_min && !header.is_removed(),
         };
         if !chunk.headers.iter().enumerate().any(wants) {
             return Next::Skipped;
@@ -118,17 +139,22 @@ impl Arena {
         if header.is_removed() {
             return Form::Removed;
         }
-        if let Some(base) = chunk.base(slot) {
-            return Form::Packed(Arc::clone(base));
+        let earlier = || self.earlier(number, header.previous);
+        match chunk.base(slot).cloned() {
+            Some(base) if base.is_borrowed() => Form::Borrowed(base, earlier()),
+            Some(base) => Form::Packed(base),
+            None => Form::Plain(earlier()),
         }
-        let previous = header.previous;
+    }
+
+    fn earlier(&self, number: usize, previous: Location) -> Earlier {
         if previous.chunk() == number {
-            return Form::Plain(Earlier::Slot(previous.slot()));
+            return Earlier::Slot(previous.slot());
         }
         // A row that a compaction is about to remove may point to one that is gone.
         let other = self.chunks.get(previous.chunk()).and_then(Option::as_ref);
         let base = other.and_then(|other| other.base(previous.slot()));
-        Form::Plain(Earlier::Elsewhere(base.cloned()))
+        Earlier::Elsewhere(base.filter(|base| !base.is_borrowed()).cloned())
     }
 
     /// Bytes of the sealed chunks that were not looked at yet.
@@ -163,6 +189,7 @@ impl Arena {
             chunk.bases.push(base.filter(|_| !header.is_removed()));
         }
         chunk.data = Data::Sealed(Bytes::from(new.bytes));
+        chunk.borrowed_bytes = 0;
         self.has_packed = true;
     }
 }

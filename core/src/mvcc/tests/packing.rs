@@ -1,9 +1,14 @@
 //! What packing does to memory. That it changes no answer is shown against the model.
 
 use std::convert::Infallible;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use bytes::Bytes;
 
 use super::{compact_fully, delete, put, range};
-use crate::mvcc::{Packer, Row, Store, UNPACKED_BYTES_MAX};
+use crate::disk::Content;
+use crate::mvcc::{Row, Source, Store, UNPACKED_BYTES_MAX};
 use crate::types::Revision;
 
 const KEYS: usize = 20;
@@ -40,10 +45,20 @@ fn rows(store: &Store) -> Vec<Row> {
     store.view().history((0, 0), usize::MAX)
 }
 
-fn restored(store: &Store, help: impl FnOnce(Packer)) -> Store {
+fn restored(store: &Store, source: &Arc<Source>) -> Store {
     let rows = rows(store).into_iter().map(Ok::<_, Infallible>);
-    let restored = Store::restore_with_help(rows, None, None, help);
+    let restored = Store::restore_from(source, rows, None, None);
     restored.expect("the rows of a store").0
+}
+
+fn pack_all(store: &Store) {
+    let mut packer = store.view().packer();
+    while packer.step() {}
+}
+
+fn is_borrowed(store: &Store, key: &[u8]) -> bool {
+    let stored = store.shared.read().find(key, i64::MAX).expect("there");
+    stored.base.is_some_and(|base| base.is_borrowed())
 }
 
 fn assert_version(store: &Store, version: usize) {
@@ -88,7 +103,7 @@ fn a_base_outlives_its_own_row_and_goes_with_the_last_one_that_needs_it() {
     while packer.step() {}
     let base_at = |revision| {
         let stored = store.shared.read().find(b"a", revision).expect("there");
-        std::sync::Arc::downgrade(&stored.base.expect("packed"))
+        Arc::downgrade(&stored.base.expect("packed"))
     };
     let base = base_at(2);
     assert!(base.ptr_eq(&base_at(3)));
@@ -101,42 +116,69 @@ fn a_base_outlives_its_own_row_and_goes_with_the_last_one_that_needs_it() {
 }
 
 #[test]
-fn a_large_store_begins_with_its_history_as_differences() {
+fn a_restored_store_borrows_long_values_until_they_are_differences() {
     let store = updated();
-    let restored = restored(&store, drop);
+    let released = Arc::new(AtomicUsize::new(0));
+    let counted = Arc::clone(&released);
+    let release = move || _ = counted.fetch_add(1, Ordering::Relaxed);
+    let source = Source::new("file", Some(Content::new(Bytes::new(), release)));
+    let restored = restored(&store, &source);
+    let all = |store: &Store| (rows(store), store.view().hash_kv(Revision(0)));
+    assert_eq!(Arc::strong_count(&source), 1 + KEYS * VERSIONS);
+    assert_eq!(all(&restored), all(&store));
+    pack_all(&restored);
+    assert_eq!(Arc::strong_count(&source), 1, "the file can go");
+    assert!(released.load(Ordering::Relaxed) >= ALL_BYTES / (8 << 10));
     let bytes = restored.view().memory_bytes();
     assert!(bytes < ALL_BYTES / 8, "{bytes} of {ALL_BYTES}");
-    assert_eq!(rows(&restored), rows(&store));
+    assert_eq!(all(&restored), all(&store));
 }
 
 #[test]
-fn other_threads_help_to_restore_a_large_store_only() {
-    restored(&Store::new(), |_| panic!("there is nothing to pack"));
-    let store = updated();
-    let mut helpers = 0;
-    let restored = std::thread::scope(|scope| {
-        restored(&store, |packer| {
-            for mut packer in [packer.another(), packer] {
-                helpers += 1;
-                scope.spawn(move || (0..100_000).filter(|_| packer.step()).count());
-            }
-        })
-    });
-    assert_eq!(helpers, 2);
-    restored.check();
-    (0..VERSIONS).for_each(|version| assert_version(&restored, version));
-}
-
-#[test]
-fn keys_with_one_checksum_are_not_versions_of_each_other() {
-    // A message that ends with its own checksum always has the same one.
-    let keys = [b"a", b"b"].map(|it| [&it[..], &crc32c::crc32c(it).to_le_bytes()].concat());
-    assert_eq!(crc32c::crc32c(&keys[0]), crc32c::crc32c(&keys[1]));
+fn the_file_goes_also_where_values_are_few_do_not_compress_or_have_moved() {
     let mut store = Store::new();
-    for key in &keys {
-        let lease = crate::types::LeaseId(0);
-        store.begin().put(key, value(1, 0).as_bytes(), lease);
+    for key in 0..30 {
+        put(&mut store, &format!("{key:02}"), &value(key, 0)[..20]);
+        (0..3).for_each(|version| _ = put(&mut store, "other", &value(0, version)[..20]));
     }
-    let restored = restored(&store, drop);
-    assert!(restored.shared.read().find(&keys[1], 2).is_none());
+    for is_compacted in [false, true] {
+        let source = Source::new("file", None);
+        let mut restored = restored(&store, &source);
+        if is_compacted {
+            compact_fully(&mut restored, store.revision().0);
+        }
+        assert!(is_borrowed(&restored, b"00"));
+        pack_all(&restored);
+        assert_eq!(Arc::strong_count(&source), 1);
+        let all = range(b"\0", b"\0");
+        assert_eq!(restored.view().range(&all), store.view().range(&all));
+    }
+}
+
+#[test]
+fn no_writer_waits_for_borrowed_values_and_none_builds_on_them() {
+    let source = Source::new("file", None);
+    let mut store = restored(&updated(), &source);
+    for key in 0..KEYS {
+        put(&mut store, &format!("{key:02}"), &value(key, VERSIONS));
+    }
+    let unpacked = store.shared.read().arena.unpacked_bytes();
+    assert!(unpacked < UNPACKED_BYTES_MAX + 2 * VALUE_BYTES);
+    assert_eq!(Arc::strong_count(&source), 1 + KEYS * VERSIONS);
+    pack_all(&store);
+    assert_eq!(Arc::strong_count(&source), 1);
+    (0..=VERSIONS).for_each(|version| assert_version(&store, version));
+}
+
+#[test]
+fn a_packer_takes_what_holds_writers_up_before_what_is_borrowed() {
+    let source = Source::new("file", None);
+    let mut store = restored(&updated(), &source);
+    put(&mut store, "a", &value(1, 0));
+    put(&mut store, "b", &value(2, 0));
+    let mut packer = store.view().packer();
+    packer.step();
+    assert_eq!(Arc::strong_count(&source), 1 + KEYS * VERSIONS);
+    packer.step();
+    assert_eq!(Arc::strong_count(&source), KEYS * VERSIONS);
 }

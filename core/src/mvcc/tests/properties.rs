@@ -7,7 +7,7 @@ use prost::Message as _;
 use quorate_proto::etcdserverpb as pb;
 
 use super::model::Model;
-use crate::mvcc::{Listing, Packer, Pin, Row, Store};
+use crate::mvcc::{Listing, Packer, Pin, Row, Source, Store};
 use crate::types::{LeaseId, Revision};
 
 #[derive(Clone, Debug)]
@@ -213,12 +213,16 @@ impl Pair {
     fn write(&mut self, changes: &[Change]) {
         let main = self.model.revision + 1;
         let mut sub = 0;
+        // Some are as if they were replayed.
+        let source = (main % 3 == 0).then(|| Source::new("the log", None));
+        self.store.borrow_from(source);
         let mut txn = self.store.begin();
         for change in changes {
             match change {
                 Change::Put { key, value, lease } => {
                     let before = self.model.at(main).get(key).map_or(0, |kv| kv.lease);
-                    assert_eq!(txn.put(key, value, LeaseId(*lease)), LeaseId(before));
+                    let had = txn.put_shared(key, &value.clone().into(), LeaseId(*lease));
+                    assert_eq!(had, LeaseId(before));
                     self.model.put(main, &mut sub, key, value, *lease);
                 }
                 Change::Delete { key, range_end } => {
