@@ -43,6 +43,11 @@ impl Rest {
         }
     }
 
+    /// When the next look is due.
+    pub(crate) fn look_at(&self) -> Instant {
+        self.look_at
+    }
+
     /// Gives back the calling thread's free memory if it has worked and does so no more. Call it when there is nothing to
     /// do, as often as you like.
     pub(crate) fn look(&mut self) {

@@ -26,6 +26,10 @@ use crate::rank::Rank;
 
 const USUAL_STACK_BYTES: usize = 2 << 20;
 
+/// For threads that may apply entries. That is recursive, and an etcd may have let in transactions 4,998 deep. Untouched
+/// pages cost no memory.
+pub(crate) const APPLYING_STACK_BYTES: usize = 64 << 20;
+
 /// What a thread with a queue does.
 pub(crate) trait Worker: Movable + 'static {
     /// What waits in its queue.
@@ -53,6 +57,15 @@ pub(crate) trait Worker: Movable + 'static {
         None
     }
 
+    /// Whether a batch is done so soon that who brings it may stand in, instead of waking this thread.
+    #[cfg_attr(
+        madsim,
+        expect(dead_code, reason = "all tasks of a simulated member share one thread")
+    )]
+    fn is_short(&self, _batch: &[Self::Item]) -> bool {
+        false
+    }
+
     /// Works off everything that has arrived; `batch` is empty when the deadline has come.
     fn work(&mut self, batch: &mut Vec<Self::Item>);
 
@@ -70,12 +83,13 @@ mod real {
     use std::io;
     use std::sync::Arc;
     use std::thread::JoinHandle;
+    use std::time::Instant;
 
     use tracing::warn;
 
     use super::{USUAL_STACK_BYTES, Worker};
     use crate::allocator::{Rest, rest_forever};
-    use crate::queue::Queue;
+    use crate::queue::{Lent, Queue};
     use crate::rank::Rank;
 
     /// Tasks that a runtime runs before it looks whether other connections have something to say. Its own choice, 61,
@@ -127,25 +141,53 @@ mod real {
     pub(crate) fn start_worker<W: Worker>(
         name: &str,
         queue: Arc<Queue<W::Item>>,
-        mut worker: W,
+        worker: W,
     ) -> io::Result<Thread> {
         Thread::start(name, W::STACK_BYTES, move || {
             W::RANK.take();
             worker.begin();
+            let mut worker: Box<dyn Lent<W::Item>> = Box::new(worker);
             let (mut batch, mut rest) = (Vec::new(), Rest::new());
-            while queue.take(&mut batch, worker.deadline()) {
+            loop {
+                let is_open;
+                (worker, is_open) = queue.take_lending(&mut batch, worker, rest.look_at());
+                if !is_open {
+                    return worker.end();
+                }
                 let is_idle = batch.is_empty();
-                worker.work(&mut batch);
+                if !is_idle || worker.deadline().is_some_and(|it| it <= Instant::now()) {
+                    worker.work(&mut batch);
+                }
                 if is_idle {
                     rest.look();
                 }
             }
-            worker.end();
         })
     }
 
+    impl<W: Worker> Lent<W::Item> for W {
+        fn is_short(&self, batch: &[W::Item]) -> bool {
+            Worker::is_short(self, batch)
+        }
+
+        fn work(&mut self, batch: &mut Vec<W::Item>) {
+            Worker::work(self, batch);
+        }
+
+        fn deadline(&self) -> Option<Instant> {
+            Worker::deadline(self)
+        }
+
+        fn end(self: Box<Self>) {
+            Worker::end(*self);
+        }
+    }
+
     /// A single-threaded runtime before its thread runs.
-    pub(crate) struct Runtime(tokio::runtime::Runtime);
+    pub(crate) struct Runtime {
+        runtime: tokio::runtime::Runtime,
+        stack_bytes: usize,
+    }
 
     impl Runtime {
         /// One that nothing runs on yet.
@@ -156,12 +198,23 @@ mod real {
                 .event_interval(EVENT_INTERVAL)
                 .global_queue_interval(GLOBAL_QUEUE_INTERVAL)
                 .on_thread_start(|| Rank::Background.take());
-            builder.build().map(Self)
+            Ok(Self {
+                runtime: builder.build()?,
+                stack_bytes: USUAL_STACK_BYTES,
+            })
+        }
+
+        /// The same, whose thread will have a stack of this size.
+        pub(crate) fn with_stack(self, stack_bytes: usize) -> Self {
+            Self {
+                stack_bytes,
+                ..self
+            }
         }
 
         /// For tasks to be run on it.
         pub(crate) fn handle(&self) -> tokio::runtime::Handle {
-            self.0.handle().clone()
+            self.runtime.handle().clone()
         }
 
         /// Starts its thread, which ends with the future.
@@ -171,9 +224,9 @@ mod real {
             rank: Rank,
             body: impl FnOnce() -> F + Send + 'static,
         ) -> io::Result<Thread> {
-            Thread::start(name, USUAL_STACK_BYTES, move || {
+            Thread::start(name, self.stack_bytes, move || {
                 rank.take();
-                self.0.block_on(async {
+                self.runtime.block_on(async {
                     tokio::spawn(rest_forever());
                     body().await;
                 });
@@ -256,6 +309,11 @@ mod simulated {
         /// There is always room.
         pub(crate) fn new() -> io::Result<Self> {
             Ok(Self)
+        }
+
+        /// Tasks have no stack of their own.
+        pub(crate) fn with_stack(self, _stack_bytes: usize) -> Self {
+            self
         }
 
         /// The runtime of the simulated machine.

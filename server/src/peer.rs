@@ -27,7 +27,7 @@ use crate::comparison::{self, Question};
 use crate::config::ETCD_VERSION;
 use crate::driver::snapshots::Intake;
 use crate::event_loop::{EventLoop, LoopParts};
-use crate::host::{Runtime, Thread};
+use crate::host::{APPLYING_STACK_BYTES, Runtime, Thread};
 use crate::queue::Queue;
 use crate::rank::Rank;
 use crate::services;
@@ -69,7 +69,8 @@ pub(crate) struct PeerParts {
 impl PeerThread {
     /// Makes the transport and starts the thread.
     pub(crate) fn start(parts: PeerParts) -> std::io::Result<Self> {
-        let runtime = Runtime::new()?;
+        // It stands in for the consensus thread.
+        let runtime = Runtime::new()?.with_stack(APPLYING_STACK_BYTES);
         let (inbox, state) = (
             Arc::clone(&parts.event_loop.inbox),
             Arc::clone(&parts.event_loop.state),
@@ -127,7 +128,7 @@ fn deliver(
             }
         }
     }
-    inbox.append(&mut inputs);
+    inbox.append_or_work(&mut inputs);
 }
 
 async fn serve(

@@ -1,4 +1,4 @@
-//! The consensus thread: the one owner of the `Node`.
+//! The consensus thread: the owner of the `Node`.
 //!
 //! ```text
 //!   inbox (all that waits) ──► node.handle × n ──► node.flush ──► publish the status ──► route
@@ -6,12 +6,13 @@
 //!        writes ► log writer    sends ► peers    answers ► the thread that asked (one batch, one wake-up each)
 //! ```
 //!
-//! It never touches a file or a socket, and never waits for anything but its inbox (`host` does that for it).
+//! It never touches a file or a socket, and never waits for anything but its inbox (`host` does that for it). While it sleeps,
+//! the thread that brings a short batch does all of this in its place (`queue`).
 
 use std::sync::Arc;
 use std::time::Instant;
 
-use quorate_core::boundary::{Input, Output};
+use quorate_core::boundary::{Input, Output, Request};
 use quorate_core::member::version::major_minor;
 use quorate_core::node::{Node, Status};
 use quorate_core::policy::Decision;
@@ -25,12 +26,16 @@ use super::tickets::slot_of;
 use crate::clock::{Clock, since_first_asked};
 use crate::comparison::{self, Question};
 use crate::config::ETCD_VERSION;
-use crate::host::Worker;
+use crate::host::{APPLYING_STACK_BYTES, Worker};
 use crate::log::lines;
 use crate::mailbox::{Mailbox, Reply};
 use crate::queue::Queue;
 use crate::rank::Rank;
 use crate::state::ServerState;
+
+/// So many entries are applied in about the time that it takes to wake a thread. More are left to the consensus thread, while
+/// log and peers go on with the next ones.
+const FEW_ENTRIES: u64 = 16;
 
 /// Everything that the consensus thread hands its outputs to.
 #[derive(Debug)]
@@ -68,8 +73,7 @@ impl Worker for Consensus {
 
     const RANK: Rank = Rank::First;
 
-    /// Applying is recursive, and an etcd may have let in transactions 4,998 deep. Untouched pages cost no memory.
-    const STACK_BYTES: usize = 64 << 20;
+    const STACK_BYTES: usize = APPLYING_STACK_BYTES;
 
     fn begin(&self) {
         self.state.metrics.vitals.waits.watch("consensus");
@@ -77,6 +81,11 @@ impl Worker for Consensus {
 
     fn deadline(&self) -> Option<Instant> {
         self.clock.instant(self.node.deadline())
+    }
+
+    fn is_short(&self, inputs: &[Input]) -> bool {
+        let Status { last, applied, .. } = &self.published;
+        !self.node.counts().is_compacting && are_short(inputs, last.0.0.saturating_sub(applied.0))
     }
 
     fn work(&mut self, inputs: &mut Vec<Input>) {
@@ -238,6 +247,23 @@ impl Consensus {
     }
 }
 
+/// Whether these inputs cost a node little that has so many entries still to apply. Requests lead to no applying by
+/// themselves, so that threads of clients never do that.
+fn are_short(inputs: &[Input], mut unapplied: u64) -> bool {
+    inputs.iter().all(|input| match input {
+        Input::Request { request, .. } => matches!(
+            request,
+            Request::Propose(_) | Request::ReadIndex | Request::LeaseRenew(_)
+        ),
+        Input::Written(_) => unapplied <= FEW_ENTRIES,
+        Input::Receive { message, .. } => {
+            unapplied += message.entries.len() as u64;
+            unapplied <= FEW_ENTRIES
+        }
+        _ => false,
+    })
+}
+
 fn log_leader(before: &Status, after: &Status) {
     let id = |status: &Status| {
         status
@@ -279,5 +305,42 @@ fn log_versions(before: &Status, after: &Status) {
             "server-version" = ETCD_VERSION,
             "The server is ready to downgrade"
         );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_core::types::{MemberId, Ticket, WriteNumber};
+    use quorate_proto::raftpb::{Entry, Message};
+
+    use super::*;
+
+    #[test]
+    fn others_stand_in_for_plain_requests_and_for_few_entries() {
+        let ask = |request| Input::Request {
+            ticket: Ticket(1),
+            request,
+        };
+        let append = |entries| Input::Receive {
+            from: MemberId(2),
+            message: Message {
+                entries: vec![Entry::default(); entries],
+                ..Message::default()
+            },
+        };
+        assert!(are_short(&[ask(Request::ReadIndex)], 1_000));
+        assert!(!are_short(
+            &[ask(Request::ReadIndex), ask(Request::LeaseLeases)],
+            0
+        ));
+        assert!(are_short(&[Input::Written(WriteNumber(1))], FEW_ENTRIES));
+        assert!(!are_short(
+            &[Input::Written(WriteNumber(1))],
+            FEW_ENTRIES + 1
+        ));
+        assert!(are_short(&[append(1), append(1)], FEW_ENTRIES - 2));
+        assert!(!are_short(&[append(1), append(1)], FEW_ENTRIES - 1));
+        // A transport may say so while it holds its locks.
+        assert!(!are_short(&[Input::Unreachable(MemberId(2))], 0));
     }
 }

@@ -14,7 +14,7 @@ use tracing::{info, warn};
 
 use super::segments::Segments;
 use crate::clock::since_first_asked;
-use crate::host::{self, SharedDisk, Worker};
+use crate::host::{self, APPLYING_STACK_BYTES, SharedDisk, Worker};
 use crate::log::lines;
 use crate::queue::Queue;
 use crate::rank::Rank;
@@ -39,6 +39,9 @@ impl<D: SharedDisk> Worker for Writer<D> {
     type Item = Work;
 
     const RANK: Rank = Rank::First;
+
+    /// It stands in for the consensus thread.
+    const STACK_BYTES: usize = APPLYING_STACK_BYTES;
 
     fn work(&mut self, batch: &mut Vec<Work>) {
         if let Err(error) = self.carry_out(batch) {
@@ -99,7 +102,7 @@ impl<D: SharedDisk> Writer<D> {
         self.replica.finish(&mut self.answers)?;
         syncs.inspect(|syncs| syncs.end(since_first_asked()));
         self.tell();
-        self.inbox.append(&mut self.answers);
+        self.inbox.append_or_work(&mut self.answers);
         for copied in self.replica.take_copied() {
             // Who asked may have ended.
             let _ = self.copies.send(copied);

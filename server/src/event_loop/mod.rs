@@ -310,7 +310,8 @@ impl Local {
 
     fn send(&self) {
         self.scheduled.set(false);
-        self.inbox.append(self.requests.borrow_mut().outbox());
+        self.inbox
+            .append_or_work(self.requests.borrow_mut().outbox());
     }
 
     fn write(&self) {
