@@ -17,6 +17,7 @@ use std::time::Duration;
 use bytes::{Buf, Bytes, BytesMut};
 use quorate_net::rt::Stream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::Instant;
 
 use super::{Ending, EventLoop, Session, turn};
 use crate::clients;
@@ -162,7 +163,21 @@ async fn drain_slowly(socket: Arc<Socket>) {
     }
 }
 
-/// The connection's side of a [`Socket`]: what hyper reads from and writes to.
+/// When the last bytes came from a client.
+#[derive(Clone, Debug)]
+pub(crate) struct Heard(Arc<Mutex<Instant>>);
+
+impl Heard {
+    pub(crate) fn last(&self) -> Instant {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn note(&self) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
+    }
+}
+
+/// The connection's side of a [`Socket`]: what HTTP reads from and writes to.
 #[derive(Debug)]
 pub(crate) struct Coalesced {
     event_loop: EventLoop,
@@ -175,6 +190,7 @@ pub(crate) struct Coalesced {
     is_session: bool,
     /// Where its end is told first; none if it may be told to all at once.
     ending: Option<Ending>,
+    heard: Heard,
 }
 
 impl Coalesced {
@@ -197,7 +213,13 @@ impl Coalesced {
             is_grpc: false,
             is_session,
             ending: None,
+            heard: Heard(Arc::new(Mutex::new(Instant::now()))),
         }
+    }
+
+    /// Tells when its client was last heard.
+    pub(crate) fn heard(&self) -> Heard {
+        self.heard.clone()
     }
 
     /// Has the calls of this connection ended before it hears of its own end.
@@ -310,6 +332,11 @@ impl AsyncRead for Coalesced {
             self.count(|thread| &thread.client_received_bytes, length);
             return Poll::Ready(Ok(()));
         }
+        // HTTP/2 looks again for each call that it has read: that is to cost neither the clock nor a buffer. A failure
+        // shows again below.
+        if !self.is_session && self.socket.stream.poll_read_ready(context).is_pending() {
+            return Poll::Pending;
+        }
         if turn::is_over(&self.event_loop, context) {
             return Poll::Pending;
         }
@@ -324,6 +351,7 @@ impl AsyncRead for Coalesced {
             return Poll::Pending;
         }
         let length = read?;
+        self.heard.note();
         into.advance(length);
         clients::count_received(length);
         self.count(|thread| &thread.client_received_bytes, length);

@@ -23,7 +23,6 @@ use bytes::Bytes;
 use http::header::{self, HeaderMap, HeaderValue};
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::Full;
-use hyper::body::Incoming;
 pub(crate) use quorate_daemon::pages::Answer;
 #[cfg(not(madsim))]
 use quorate_daemon::pages::profiles;
@@ -122,7 +121,7 @@ impl Pages {
     pub(crate) async fn answer_call(
         &self,
         surface: Surface,
-        request: Request<Incoming>,
+        request: Request<Body>,
         services: &Services,
         body_bytes_max: usize,
     ) -> Response<Body> {
@@ -136,10 +135,7 @@ impl Pages {
             Some(gateway) if gateway::websocket::is_asked(&request) => {
                 return self.begin_talk(gateway, request, services, body_bytes_max);
             }
-            Some(gateway) => {
-                let request = request.map(Body::new);
-                gateway.answer(services, request, body_bytes_max).await
-            }
+            Some(gateway) => gateway.answer(services, request, body_bytes_max).await,
             None => error(StatusCode::NOT_FOUND, "404 page not found").map(Body::new),
         };
         self.add_cors(&asked, answer.headers_mut());
@@ -151,7 +147,7 @@ impl Pages {
     fn begin_talk(
         &self,
         gateway: &Gateway,
-        request: Request<Incoming>,
+        request: Request<Body>,
         services: &Services,
         body_bytes_max: usize,
     ) -> Response<Body> {

@@ -1,40 +1,35 @@
-//! One client connection: told apart by its first bytes, then served by hyper.
+//! One client connection: told apart by its first bytes, then served in its version of HTTP.
 //!
 //! ```text
-//!   24 bytes of the HTTP/2 preface ──► HTTP/2: gRPC to the services, anything else to the HTTP handler
-//!   anything else                  ──► HTTP/1: the HTTP handler
+//!   24 bytes of the HTTP/2 preface ──► HTTP/2: gRPC to the services, anything else to the pages
+//!   anything else                  ──► HTTP/1: the pages
 //! ```
 //!
 //! Nothing that a client sends ends more than its own connection.
 
 use std::convert::Infallible;
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use futures_util::FutureExt as _;
 use futures_util::future::{Either, select};
 use hyper::body::Incoming;
-use hyper::server::conn::{http1, http2 as protocol};
+use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use quorate_net::http2::{self, HeaderRoom};
 use quorate_net::rt::{Remote, Stream, Timer};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::sync::watch;
 use tonic::body::Body;
 use tracing::debug;
 
-use super::streams::{Spawner, WithStreams};
-use super::{Opening, Traffic, Visitor};
+use super::{Opening, Traffic, Visitor, http2, pages};
 use crate::clients;
-use crate::event_loop::{Coalesced, Ending, turn};
-use crate::gauges::Seen;
+use crate::event_loop::Coalesced;
 #[cfg(not(madsim))]
 use crate::http::gateway::websocket::Seat;
-use crate::http::{Surface, gateway, refuse_name};
-use crate::services::{Answering, CertificateName, Services};
+use crate::services::Services;
 
 /// What every HTTP/2 client sends first.
 const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -47,15 +42,6 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Headers of HTTP/1 may have so many bytes together, which a client that never ends them keeps.
 const HTTP1_HEADER_BYTES_MAX: usize = 64 * 1024;
-
-/// JSON may be longer than the message that it stands for: base64, names, blanks.
-const JSON_OVERHEAD: usize = 4;
-
-/// A page that is being made.
-type Page = Pin<Box<dyn Future<Output = Result<http::Response<Body>, Infallible>> + Send>>;
-
-/// As good as forever, and still a time that can be added to now.
-const FOREVER: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// Serves a client until it leaves or `closing` becomes true.
 pub(super) async fn serve(
@@ -85,15 +71,15 @@ pub(super) async fn serve(
         }
         Err(_) => return,
     };
-    let mut io = io.reread(read_ahead, is_http2);
+    let io = io.reread(read_ahead, is_http2);
     // In boxes, so that an idle client costs little.
     let result = if is_http2 {
-        let ending = io.end_slowly();
-        let io = TokioIo::new(io);
-        Box::pin(serve_http2(io, ending, kind, visitor, services, closing)).await
+        let served = Box::pin(http2::serve(io, kind, visitor, services, closing));
+        served.await.map_err(|error| error.to_string())
     } else {
         let io = TokioIo::new(io);
-        Box::pin(serve_http1(io, kind, visitor, services, closing)).await
+        let served = Box::pin(serve_http1(io, kind, visitor, services, closing));
+        served.await.map_err(|error| error.to_string())
     };
     if let Err(error) = result {
         debug!(remote = %remote, error = %error, "client connection ended");
@@ -121,88 +107,6 @@ async fn sniff(
     }
 }
 
-async fn serve_http2(
-    io: TokioIo<Coalesced>,
-    ending: Ending,
-    kind: Traffic,
-    visitor: Visitor,
-    services: Arc<Services>,
-    mut closing: watch::Receiver<bool>,
-) -> Result<(), hyper::Error> {
-    let event_loop = services.event_loop().clone();
-    let limits = &event_loop.state().limits;
-    let spawner = Spawner::new(event_loop.clone());
-    let room = HeaderRoom::default();
-    let connection = protocol::Builder::new(spawner.clone())
-        .timer(Timer::new())
-        // Answers of gRPC have none; pages get theirs below.
-        .auto_date_header(false)
-        .max_concurrent_streams(limits.streams_max())
-        .max_pending_accept_reset_streams(http2::CANCELLED_CALLS_MAX)
-        .max_local_error_reset_streams(http2::WRONG_FRAMES_MAX)
-        .max_header_list_size(http2::HEADER_BYTES_MAX)
-        .initial_stream_window_size(http2::STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(http2::CONNECTION_WINDOW_BYTES)
-        .keep_alive_interval(limits.keepalive_interval)
-        .keep_alive_timeout(limits.keepalive_timeout.unwrap_or(FOREVER))
-        .serve_connection(
-            io,
-            service_fn(move |request| answer_http2(kind, &visitor, &services, &room, request)),
-        );
-    let mut connection = WithStreams::new(connection, spawner, ending);
-    let closing = closing.wait_for(|closing| *closing);
-    let ended = match select(&mut connection, pin!(closing)).await {
-        Either::Left((result, _)) => Some(result),
-        Either::Right(_) => None,
-    };
-    let result = match ended {
-        Some(result) => result,
-        None => {
-            connection.connection().graceful_shutdown();
-            (&mut connection).await
-        }
-    };
-    connection.leave().await;
-    result
-}
-
-/// gRPC goes to the services, anything else to the pages.
-fn answer_http2(
-    kind: Traffic,
-    visitor: &Visitor,
-    services: &Arc<Services>,
-    room: &HeaderRoom,
-    mut request: http::Request<Incoming>,
-) -> Either<Answering, Page> {
-    clients::count_request(request.headers());
-    let is_grpc = request
-        .headers()
-        .get(http::header::CONTENT_TYPE)
-        .is_some_and(|content| content.as_bytes().starts_with(b"application/grpc"));
-    if !room.admit(&mut request) {
-        return Either::Right(Box::pin(async move { Ok(http2::refuse_headers(is_grpc)) }));
-    }
-    match kind {
-        Traffic::GrpcAndHttp | Traffic::Grpc if is_grpc => {
-            if let Some(user) = &visitor.user {
-                let name = CertificateName(Arc::clone(user));
-                request.extensions_mut().insert(name);
-            }
-            Either::Left(services.call(request.map(Body::new)))
-        }
-        _ => {
-            let (visitor, services) = (visitor.clone(), Arc::clone(services));
-            Either::Right(Box::pin(async move {
-                let mut page = answer_http(kind, &visitor, &services, request).await;
-                let now = httpdate::fmt_http_date(SystemTime::now());
-                let now = now.try_into().expect("a date is ASCII");
-                page.headers_mut().insert(http::header::DATE, now);
-                Ok(page)
-            }))
-        }
-    }
-}
-
 async fn serve_http1(
     io: TokioIo<Coalesced>,
     kind: Traffic,
@@ -224,8 +128,9 @@ async fn serve_http1(
                     clients::count_request(request.headers());
                     #[cfg(not(madsim))]
                     let request = with_seat(request, &seat);
+                    let request = request.map(Body::new);
                     async move {
-                        Ok::<_, Infallible>(answer_http(kind, visitor, services, request).await)
+                        Ok::<_, Infallible>(pages::answer(kind, visitor, services, request).await)
                     }
                 }),
             );
@@ -256,54 +161,4 @@ async fn serve_http1(
 fn with_seat(mut request: http::Request<Incoming>, seat: &Seat) -> http::Request<Incoming> {
     request.extensions_mut().insert(seat.clone());
     request
-}
-
-async fn answer_http(
-    kind: Traffic,
-    visitor: &Visitor,
-    services: &Arc<Services>,
-    request: http::Request<Incoming>,
-) -> http::Response<Body> {
-    let surface = match kind {
-        Traffic::GrpcAndHttp | Traffic::Http if visitor.is_secure => Surface::SecureClient,
-        Traffic::GrpcAndHttp | Traffic::Http => Surface::Client,
-        Traffic::Metrics => Surface::Metrics,
-        Traffic::Grpc => return not_found(),
-    };
-    let event_loop = services.event_loop();
-    let state = event_loop.state();
-    if surface != Surface::Metrics && state.pages.takes_call(request.uri().path()) {
-        if visitor.user.is_some() && state.guard.rules.is_enabled() {
-            return refuse_name().map(Body::new);
-        }
-        let json_bytes_max = JSON_OVERHEAD * state.limits.receive_bytes_max();
-        let services = Arc::clone(services);
-        let services = gateway::Services::new(move |call| services.call(call).map(into_ok));
-        return state
-            .pages
-            .answer_call(surface, request, &services, json_bytes_max)
-            .await;
-    }
-    turn::of_page(event_loop).await;
-    // The pages look at no body.
-    let request = request.map(drop);
-    let answer = state
-        .pages
-        .answer(surface, &request, &Seen(event_loop))
-        .await;
-    answer.map(Body::new)
-}
-
-fn into_ok<T>(answered: Result<T, Infallible>) -> T {
-    match answered {
-        Ok(answer) => answer,
-        Err(never) => match never {},
-    }
-}
-
-fn not_found() -> http::Response<Body> {
-    let text = Bytes::from_static(b"404 page not found\n");
-    let mut response = http::Response::new(Body::new(http_body_util::Full::new(text)));
-    *response.status_mut() = http::StatusCode::NOT_FOUND;
-    response
 }

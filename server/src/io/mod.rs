@@ -5,9 +5,12 @@
 //! of the event loop.
 
 mod connection;
+mod exchange;
 #[cfg(not(madsim))]
 pub mod handshakes;
+mod http2;
 pub mod listener;
+mod pages;
 mod streams;
 #[cfg(test)]
 mod tests;

@@ -255,6 +255,9 @@ async fn over_http2_pages_have_a_date_and_calls_have_none() {
     let page = page.expect("it listens");
     let date = page.headers()["date"].to_str().expect("it is text");
     assert!(httpdate::parse_http_date(date).is_ok(), "{date}");
+    let length = page.headers()["content-length"].clone();
+    let body = http_body_util::BodyExt::collect(page.into_body()).await;
+    assert_eq!(length, body.expect("it ends").to_bytes().len().to_string());
 }
 
 #[tokio::test]

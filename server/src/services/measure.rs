@@ -94,7 +94,11 @@ impl Call {
             *response.body_mut() = Body::new(Counted { body, ending });
             return;
         }
-        let code = refused.unwrap_or(0);
+        self.end_with(metrics, slow, refused.unwrap_or(0));
+    }
+
+    /// The same of a call that is over, with this code.
+    pub(super) fn end_with(&mut self, metrics: &Metrics, slow: Duration, code: i32) {
         if let Some(span) = self.span.take() {
             span.end(code);
         }

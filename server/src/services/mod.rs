@@ -26,7 +26,7 @@ mod propose;
 mod quota;
 mod range_stream;
 mod snapshot;
-mod unary;
+pub(crate) mod unary;
 mod watch;
 
 use std::convert::Infallible;
@@ -36,6 +36,7 @@ use std::task::{Context, Poll, ready};
 
 use http::{Request, Response};
 use quorate_core::error::RequestError;
+use quorate_net::grpc::compression;
 use quorate_net::grpc::etcdserverpb::auth_server::AuthServer;
 use quorate_net::grpc::etcdserverpb::cluster_server::ClusterServer;
 use quorate_net::grpc::etcdserverpb::kv_server::KvServer;
@@ -45,7 +46,6 @@ use quorate_net::grpc::etcdserverpb::watch_server::WatchServer;
 use quorate_net::grpc::health::health_server::HealthServer;
 use quorate_net::grpc::v3electionpb::election_server::ElectionServer;
 use quorate_net::grpc::v3lockpb::lock_server::LockServer;
-use quorate_net::grpc::{compression, metadata};
 use tonic::body::Body;
 use tonic::codec::CompressionEncoding::Gzip;
 use tonic::{Code, Status};
@@ -131,25 +131,8 @@ impl Services {
 
     /// Begins to answer one gRPC call.
     pub(crate) fn call(self: &Arc<Self>, mut request: Request<Body>) -> Answering {
-        let state = self.event_loop.state();
-        let rpc = Rpc::at(request.uri().path());
-        let call = Call::begin(
-            &state.metrics,
-            state.spans.as_ref(),
-            rpc,
-            request.uri().path(),
-            request.headers(),
-        );
-        call.mark(&mut request);
-        let told = Told::of(rpc, request.headers());
-        let admitted = compression::settle(request.headers_mut()).and_then(|()| {
-            admission::admit(&self.event_loop, rpc, request.headers())
-                .map_err(|refused| status(&refused))
-        });
-        let is_plain =
-            !call.is_traced() && metadata::find(request.headers(), compression::ACCEPTED).is_none();
+        let (call, told, admitted) = self.admit(Rpc::at(request.uri().path()), &mut request);
         let running = match admitted {
-            Ok(()) if is_plain => self.route_plain(rpc, request),
             Ok(()) => self.route(request),
             Err(refused) => refuse(refused),
         };
@@ -161,16 +144,27 @@ impl Services {
         }
     }
 
-    /// The most frequent calls go past the stubs.
-    fn route_plain(self: &Arc<Self>, rpc: Option<Rpc>, request: Request<Body>) -> Running {
-        let (services, request) = (Arc::clone(self), Box::new(request));
-        let range = |caller, range| kv::range(caller, range, false);
-        match rpc {
-            Some(Rpc::Range) => Box::pin(unary::answer(services, request, range)),
-            Some(Rpc::Put) => Box::pin(unary::answer(services, request, kv::put)),
-            Some(Rpc::Txn) => Box::pin(unary::answer(services, request, kv::txn)),
-            _ => self.route(*request),
-        }
+    /// Counts a call that has come, and says whether it is served.
+    fn admit<B>(
+        &self,
+        rpc: Option<Rpc>,
+        request: &mut Request<B>,
+    ) -> (Call, Told, Result<(), Status>) {
+        let state = self.event_loop.state();
+        let call = Call::begin(
+            &state.metrics,
+            state.spans.as_ref(),
+            rpc,
+            request.uri().path(),
+            request.headers(),
+        );
+        call.mark(request);
+        let told = Told::of(rpc, request.headers());
+        let admitted = compression::settle(request.headers_mut()).and_then(|()| {
+            admission::admit(&self.event_loop, rpc, request.headers())
+                .map_err(|refused| status(&refused))
+        });
+        (call, told, admitted)
     }
 
     /// Each server is cloned for its call alone: that is a counted reference and its limits.

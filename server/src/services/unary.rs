@@ -4,8 +4,8 @@
 //! are called directly. Whatever else a body turns out to hold goes to the stubs after all, with the bytes that were read:
 //! they alone refuse messages, so that there is one set of rules and texts.
 
-use std::convert::Infallible;
-use std::pin::Pin;
+use std::future::{poll_fn, ready};
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
@@ -17,41 +17,136 @@ use http_body::Frame;
 use http_body_util::{BodyExt as _, BodyStream, StreamBody};
 use prost::Message;
 use quorate_net::grpc::messages::{FRAME_HEADER_BYTES, frame_header};
+use quorate_net::grpc::{compression, metadata};
 use quorate_proto::read::{Fields, decode};
 use tonic::Status;
 use tonic::body::Body;
-use tower::Service as _;
 
-use super::Services;
 use super::caller::Caller;
 use super::framing::{prefix, trailers};
+use super::{Answering, Running, Services, kv, refuse};
+use crate::rpc::Rpc;
 
-/// Answers a call of the KV service that is neither compressed nor traced.
-pub(super) async fn answer<Q, A, F>(
+/// What a request is answered with.
+#[derive(Debug)]
+pub(crate) enum Reply {
+    /// One message with its prefix, and the status OK.
+    Message(Bytes),
+    /// Anything else.
+    Whole(Response<Body>),
+}
+
+/// Answers `Range`.
+pub(crate) fn range(
     services: Arc<Services>,
-    mut request: Box<Request<Body>>,
+    request: Box<
+        Request<impl http_body::Body<Data = Bytes, Error = Status> + Send + Unpin + 'static>,
+    >,
+) -> impl Future<Output = Reply> + Send {
+    let serve = |caller, range| kv::range(caller, range, false);
+    answer(services, Rpc::Range, request, serve)
+}
+
+/// Answers `Put`.
+pub(crate) fn put(
+    services: Arc<Services>,
+    request: Box<
+        Request<impl http_body::Body<Data = Bytes, Error = Status> + Send + Unpin + 'static>,
+    >,
+) -> impl Future<Output = Reply> + Send {
+    answer(services, Rpc::Put, request, kv::put)
+}
+
+/// Answers `Txn`.
+pub(crate) fn txn(
+    services: Arc<Services>,
+    request: Box<
+        Request<impl http_body::Body<Data = Bytes, Error = Status> + Send + Unpin + 'static>,
+    >,
+) -> impl Future<Output = Reply> + Send {
+    answer(services, Rpc::Txn, request, kv::txn)
+}
+
+/// Answers a call of the KV service; one that is compressed or traced is left to the stubs.
+async fn answer<B, Q, A, F>(
+    services: Arc<Services>,
+    rpc: Rpc,
+    mut request: Box<Request<B>>,
     serve: impl FnOnce(Caller, Q) -> F,
-) -> Result<Response<Body>, Infallible>
+) -> Reply
 where
+    B: http_body::Body<Data = Bytes, Error = Status> + Send + Unpin + 'static,
     Q: Fields,
     A: Message + Unpin + 'static,
     F: Future<Output = Result<tonic::Response<A>, Status>>,
 {
-    let event_loop = &services.event_loop;
-    let bytes_max = event_loop.state().limits.receive_bytes_max();
-    let Some(message) = read(request.body_mut(), bytes_max).await else {
-        let by_stubs = services.kv.clone().call(*request);
-        return by_stubs.await;
+    let (mut call, told, admitted) = services.admit(Some(rpc), &mut request);
+    let state = services.event_loop.state();
+    let running: Running = 'unusual: {
+        if let Err(refused) = admitted {
+            break 'unusual refuse(refused);
+        }
+        if call.is_traced() || metadata::find(request.headers(), compression::ACCEPTED).is_some() {
+            break 'unusual services.route(request.map(Body::new));
+        }
+        let message = match read(request.body_mut(), state.limits.receive_bytes_max()).await {
+            Ok(message) => message,
+            Err(taken) => break 'unusual services.route(request.map(|rest| taken.before(rest))),
+        };
+        let caller = Caller::of_parts(
+            &services.event_loop,
+            request.headers(),
+            request.extensions(),
+        );
+        drop(request);
+        let mut serving = pin!(serve(caller, message));
+        let served = poll_fn(|context| told.while_polling(|| serving.as_mut().poll(context))).await;
+        // Answers that are large, or made while they are sent, are marked.
+        if let Ok(answer) = &served
+            && answer.extensions().is_empty()
+            && let Ok(framed) = encode(answer.get_ref())
+        {
+            call.end_with(&state.metrics, state.limits.slow_unary, 0);
+            return Reply::Message(framed);
+        }
+        Box::pin(ready(Ok(served.map_or_else(Status::into_http, respond))))
     };
-    let caller = Caller::of_parts(event_loop, request.headers(), request.extensions());
-    drop(request);
-    Ok(serve(caller, message)
-        .await
-        .map_or_else(Status::into_http, respond))
+    let answering = Answering {
+        services,
+        call,
+        told,
+        running,
+    };
+    let Ok(response) = answering.await;
+    Reply::Whole(response)
 }
 
-/// The message, if the body is exactly one, plain and not too long. Otherwise the body is left as if nothing had been read.
-async fn read<Q: Fields>(body: &mut Body, bytes_max: usize) -> Option<Q> {
+/// What was read of a body that is no single plain message.
+struct Taken {
+    frames: Vec<Result<Frame<Bytes>, Status>>,
+    has_ended: bool,
+}
+
+impl Taken {
+    /// The body as if nothing had been read.
+    fn before(
+        self,
+        rest: impl http_body::Body<Data = Bytes, Error = Status> + Send + 'static,
+    ) -> Body {
+        let rest = match self.has_ended {
+            true => Body::empty(),
+            false => Body::new(rest),
+        };
+        let frames = stream::iter(self.frames).chain(BodyStream::new(rest));
+        Body::new(StreamBody::new(frames))
+    }
+}
+
+/// The message, if the body is exactly one, plain and not too long.
+async fn read<Q: Fields>(
+    body: &mut (impl http_body::Body<Data = Bytes, Error = Status> + Unpin),
+    bytes_max: usize,
+) -> Result<Q, Taken> {
     // A copy: a view would keep the connection's whole buffer for as long as the call waits.
     let mut framed = Vec::new();
     let (has_ended, unusual) = loop {
@@ -66,24 +161,22 @@ async fn read<Q: Fields>(body: &mut Body, bytes_max: usize) -> Option<Q> {
         {
             break (false, None);
         }
+        if body.is_end_stream() {
+            break (true, None);
+        }
     };
     let framed = Bytes::from(framed);
     if has_ended
         && frame_header(&framed).is_some_and(|(_, len)| framed.len() - FRAME_HEADER_BYTES == len)
         && let Ok(message) = decode(framed.slice(FRAME_HEADER_BYTES..))
     {
-        return Some(message);
+        return Ok(message);
     }
-    let taken = [Ok(Frame::data(framed))].into_iter().chain(unusual);
-    let rest = if has_ended {
-        Body::empty()
-    } else {
-        std::mem::take(body)
-    };
-    *body = Body::new(StreamBody::new(
-        stream::iter(taken).chain(BodyStream::new(rest)),
-    ));
-    None
+    let frames = [Ok(Frame::data(framed))]
+        .into_iter()
+        .chain(unusual)
+        .collect();
+    Err(Taken { frames, has_ended })
 }
 
 fn respond<A: Message + Unpin + 'static>(answer: tonic::Response<A>) -> Response<Body> {
@@ -141,7 +234,6 @@ fn encode(message: &impl Message) -> Result<Bytes, Status> {
 mod tests {
     use quorate_proto::etcdserverpb as pb;
 
-    use super::super::kv;
     use super::*;
     use crate::event_loop::tests::event_loop;
 
@@ -176,7 +268,7 @@ mod tests {
         let framed = encode(&get("key")).unwrap();
         for frame_bytes in 1..=framed.len() {
             let mut body = body(&framed, frame_bytes, Some(Ok(Frame::data(Bytes::new()))));
-            assert_eq!(read(&mut body, 100).await, Some(get("key")));
+            assert_eq!(read(&mut body, 100).await.ok(), Some(get("key")));
         }
     }
 
@@ -186,7 +278,8 @@ mod tests {
         let frames = stream::iter([Ok::<_, Status>(prefix)]).chain(stream::pending());
         let mut body = Body::new(StreamBody::new(frames));
         let read = read::<pb::RangeRequest>(&mut body, 100);
-        assert_eq!(futures_util::FutureExt::now_or_never(read), Some(None));
+        let read = futures_util::FutureExt::now_or_never(read);
+        assert!(matches!(read, Some(Err(_))));
     }
 
     #[tokio::test]
@@ -218,9 +311,15 @@ mod tests {
                     let request = Request::post("/etcdserverpb.KV/Range");
                     request.body(body(bytes, frame_bytes, ending())).unwrap()
                 };
-                let serve = |caller, range| kv::range(caller, range, false);
-                let Ok(direct) = answer(Arc::clone(&services), Box::new(request()), serve).await;
-                let Ok(by_stubs) = services.kv.clone().call(request()).await;
+                let direct = match range(Arc::clone(&services), Box::new(request())).await {
+                    Reply::Whole(response) => response,
+                    Reply::Message(framed) => {
+                        let body = body(&framed, framed.len(), Some(Ok(trailers(None))));
+                        let head = Response::builder().header(CONTENT_TYPE, "application/grpc");
+                        head.body(body).unwrap()
+                    }
+                };
+                let Ok(by_stubs) = services.call(request()).await;
                 assert_eq!(
                     on_the_wire(direct).await,
                     on_the_wire(by_stubs).await,

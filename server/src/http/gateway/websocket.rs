@@ -20,7 +20,6 @@ use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::{Method, Request, Response, StatusCode};
 use http_body::Frame;
 use http_body_util::{BodyExt as _, Full, StreamBody};
-use hyper::body::Incoming;
 use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::TokioIo;
 use tokio::sync::mpsc;
@@ -84,7 +83,7 @@ pub(in crate::http) fn is_asked<B>(request: &Request<B>) -> bool {
 pub(in crate::http) fn accept(
     gateway: &Gateway,
     services: &Services,
-    request: Request<Incoming>,
+    request: Request<Body>,
     bytes_max: usize,
 ) -> Response<Body> {
     let asked = request.headers();

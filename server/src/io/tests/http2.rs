@@ -1,5 +1,7 @@
 //! HTTP/2 by hand: what well-behaved clients send when they are busy, in an order that no library would repeat.
 
+use std::time::Duration;
+
 use bytes::BufMut as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -14,6 +16,7 @@ const RST_STREAM: u8 = 3;
 const SETTINGS: u8 = 4;
 const PING: u8 = 6;
 const GOAWAY: u8 = 7;
+const WINDOW_UPDATE: u8 = 8;
 
 const ACK: u8 = 1;
 const END_STREAM: u8 = 1;
@@ -75,6 +78,25 @@ impl Wire {
     }
 
     async fn receive(&mut self) -> Frame {
+        let frame = self.receive_any().await;
+        if frame.kind == GOAWAY {
+            let why = String::from_utf8_lossy(&frame.payload[8..]);
+            panic!("the connection ends: {why}");
+        }
+        frame
+    }
+
+    /// Skips frames of other kinds.
+    async fn receive_next(&mut self, kind: u8) -> Frame {
+        loop {
+            let frame = self.receive_any().await;
+            if frame.kind == kind {
+                return frame;
+            }
+        }
+    }
+
+    async fn receive_any(&mut self) -> Frame {
         let reading = async {
             let mut head = [0; 9];
             self.stream.read_exact(&mut head).await?;
@@ -89,12 +111,7 @@ impl Wire {
             })
         };
         let frame = timeout(PATIENCE, reading).await.expect("it answers");
-        let frame = frame.expect("the connection is open");
-        if frame.kind == GOAWAY {
-            let why = String::from_utf8_lossy(&frame.payload[8..]);
-            panic!("the connection ends: {why}");
-        }
-        frame
+        frame.expect("the connection is open")
     }
 
     /// Sends what was pushed, and waits until the server has worked it off, which must not end the connection.
@@ -189,4 +206,63 @@ async fn a_long_token_is_read() {
         .put(call)
         .await
         .expect("it is as good as a short one");
+}
+
+async fn asked_often(patience: Duration) -> (Echo, Wire) {
+    let limits = Limits {
+        keepalive_interval: Some(Duration::from_millis(10)),
+        keepalive_timeout: Some(patience),
+        ..Limits::default()
+    };
+    let echo = Echo::with_limits(1, limits);
+    let mut wire = Wire::connect(&echo).await;
+    wire.send().await;
+    (echo, wire)
+}
+
+#[tokio::test]
+async fn a_silent_client_is_asked_again_and_again_while_it_answers() {
+    let (_echo, mut wire) = asked_often(PATIENCE).await;
+    for _ in 0..3 {
+        let ping = wire.receive_next(PING).await;
+        wire.push(PING, ACK, 0, &ping.payload);
+        wire.send().await;
+    }
+    wire.must_last().await;
+}
+
+#[tokio::test]
+async fn a_client_that_answers_no_ping_is_given_up() {
+    let (_echo, mut wire) = asked_often(Duration::from_millis(10)).await;
+    wire.receive_next(GOAWAY).await;
+    let mut rest = Vec::new();
+    let ended = timeout(PATIENCE, wire.stream.read_to_end(&mut rest)).await;
+    assert!(ended.is_ok(), "the connection ends");
+}
+
+#[tokio::test]
+async fn an_answer_waits_for_the_window_of_its_client() {
+    let echo = Echo::start(1);
+    let mut wire = Wire::connect(&echo).await;
+    let no_window = [&INITIAL_WINDOW_SIZE.to_be_bytes()[..], &[0; 4]].concat();
+    wire.push(SETTINGS, 0, 0, &no_window);
+    // One that is sent as one message, and one that is read from a body.
+    for (stream, path, message) in [
+        (1, "/etcdserverpb.KV/Put", &b"\0\0\0\0\x03\x0a\x01k"[..]),
+        (3, "/grpc.health.v1.Health/Check", &[0; 5]),
+    ] {
+        wire.push_call(stream, path);
+        wire.push(DATA, END_STREAM, stream, message);
+        wire.send().await;
+        assert_eq!(wire.receive_next(HEADERS).await.flags, END_HEADERS);
+        wire.push(PING, 0, 0, b"no data?");
+        wire.send().await;
+        assert_eq!(wire.receive().await.kind, PING);
+        wire.push(WINDOW_UPDATE, 0, stream, &1_000_u32.to_be_bytes());
+        wire.send().await;
+        let (data, trailers) = (wire.receive().await, wire.receive().await);
+        assert_eq!((data.kind, data.stream), (DATA, stream));
+        assert_eq!(usize::from(data.payload[4]), data.payload.len() - 5);
+        assert_eq!(trailers.flags, END_HEADERS | END_STREAM);
+    }
 }

@@ -1,0 +1,154 @@
+//! One stream of HTTP/2: the body of its request, and the way of its answer.
+//!
+//! A stream that its client resets, or whose connection ends, drops whatever was making its answer.
+
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use h2::server::SendResponse;
+use h2::{Reason, RecvStream, SendStream};
+use http::header::{CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, TRANSFER_ENCODING, UPGRADE};
+use http::{HeaderMap, HeaderValue, Response};
+use http_body::{Body as _, Frame};
+use tonic::Status;
+use tonic::body::Body;
+
+use crate::services::unary::Reply;
+
+/// The body of a request. The client may send as much again as was read.
+#[derive(Debug)]
+pub(super) struct Received(RecvStream);
+
+impl Received {
+    pub(super) fn new(stream: RecvStream) -> Self {
+        Self(stream)
+    }
+}
+
+impl http_body::Body for Received {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let frame = match ready!(self.0.poll_data(context)) {
+            Some(data) => data.map(|data| {
+                // It fails only for more than was read.
+                let _ = self.0.flow_control().release_capacity(data.len());
+                Some(Frame::data(data))
+            }),
+            None => ready!(self.0.poll_trailers(context)).map(|it| it.map(Frame::trailers)),
+        };
+        Poll::Ready(frame.map_err(Status::from).transpose())
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.0.is_end_stream()
+    }
+}
+
+/// Makes an answer and sends it. It is begun here, so that its future is in one place only.
+pub(super) async fn run<F: Future<Output = Reply>>(
+    mut respond: SendResponse<Bytes>,
+    answer: impl FnOnce() -> F,
+) {
+    let reply = {
+        let mut answering = pin!(answer());
+        poll_fn(|context| match answering.as_mut().poll(context) {
+            Poll::Ready(reply) => Poll::Ready(Some(reply)),
+            Poll::Pending => respond.poll_reset(context).map(|_| None),
+        })
+        .await
+    };
+    // What cannot be sent has nobody who waits for it.
+    let _ = match reply {
+        None => return,
+        Some(Reply::Message(framed)) => send_message(&mut respond, framed),
+        // In a box, so that the stream of a get has no room for it.
+        Some(Reply::Whole(response)) => Box::pin(send_whole(respond, response)).await,
+    };
+}
+
+/// The message waits in the connection if the client does not take it yet, and keeps its stream open.
+fn send_message(respond: &mut SendResponse<Bytes>, framed: Bytes) -> Result<(), h2::Error> {
+    let only = |name, value| {
+        let mut headers = HeaderMap::with_capacity(1);
+        headers.insert(name, value);
+        headers
+    };
+    let mut head = Response::new(());
+    let grpc = const { HeaderValue::from_static("application/grpc") };
+    *head.headers_mut() = only(CONTENT_TYPE, grpc);
+    let mut stream = respond.send_response(head, false)?;
+    stream.send_data(framed, false)?;
+    let ok = const { HeaderValue::from_static("0") };
+    stream.send_trailers(only(Status::GRPC_STATUS, ok))
+}
+
+/// Reads the body no faster than the client takes it.
+async fn send_whole(
+    mut respond: SendResponse<Bytes>,
+    response: Response<Body>,
+) -> Result<(), h2::Error> {
+    let (mut head, mut body) = response.into_parts();
+    // They belong to HTTP/1 (RFC 9113, section 8.2.2).
+    for name in [CONNECTION, TRANSFER_ENCODING, UPGRADE] {
+        head.headers.remove(name);
+    }
+    let is_empty = body.is_end_stream();
+    if let Some(len) = body.size_hint().exact().filter(|_| !is_empty) {
+        head.headers.entry(CONTENT_LENGTH).or_insert(len.into());
+    }
+    let mut stream = respond.send_response(Response::from_parts(head, ()), is_empty)?;
+    let mut has_ended = is_empty;
+    while !has_ended {
+        let data = match next_frame(&mut stream, &mut body).await {
+            None => Bytes::new(),
+            Some(Ok(frame)) if frame.is_data() => frame.into_data().unwrap_or_default(),
+            Some(Ok(frame)) => {
+                stream.reserve_capacity(0);
+                return stream.send_trailers(frame.into_trailers().unwrap_or_default());
+            }
+            Some(Err(_)) => {
+                stream.send_reset(Reason::INTERNAL_ERROR);
+                return Ok(());
+            }
+        };
+        has_ended = body.is_end_stream();
+        if !data.is_empty() {
+            wait_for_room(&mut stream).await?;
+        }
+        stream.send_data(data, has_ended)?;
+    }
+    Ok(())
+}
+
+/// What the body has next; after its last frame it is empty. An error if the client wants no more.
+async fn next_frame(
+    stream: &mut SendStream<Bytes>,
+    body: &mut Body,
+) -> Option<Result<Frame<Bytes>, Status>> {
+    let frame = poll_fn(|context| match stream.poll_reset(context) {
+        Poll::Ready(_) => Poll::Ready(Some(Err(Status::cancelled("the stream was reset")))),
+        Poll::Pending => Pin::new(&mut *body).poll_frame(context),
+    })
+    .await;
+    if frame.is_none() {
+        *body = Body::empty();
+    }
+    frame
+}
+
+/// Until the client takes a byte. More is not asked for: other streams could not have it meanwhile.
+async fn wait_for_room(stream: &mut SendStream<Bytes>) -> Result<(), h2::Error> {
+    stream.reserve_capacity(1);
+    while stream.capacity() == 0 {
+        let room = poll_fn(|context| stream.poll_capacity(context)).await;
+        room.ok_or(Reason::STREAM_CLOSED)??;
+    }
+    Ok(())
+}

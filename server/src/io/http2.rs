@@ -1,0 +1,176 @@
+//! A connection that speaks HTTP/2: its settings, where each of its requests goes, and its end.
+//!
+//! The protocol is h2's. hyper's server around it is left out: its layers took a part of each call that a get notices.
+
+use std::future::{pending, poll_fn};
+use std::ops::ControlFlow;
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::Context;
+use std::time::{Duration, SystemTime};
+
+use bytes::Bytes;
+use futures_util::FutureExt as _;
+use h2::server::{Builder, SendResponse};
+use h2::{Ping, PingPong, Reason, RecvStream};
+use http::Request;
+use http::header::{CONTENT_TYPE, DATE};
+use quorate_net::http2::{self, HeaderRoom};
+use tokio::sync::watch;
+use tokio::time::{sleep_until, timeout};
+use tonic::body::Body;
+
+use super::exchange::{self, Received};
+use super::streams::Streams;
+use super::{Traffic, Visitor, pages};
+use crate::clients;
+use crate::event_loop::turn::{self, Part};
+use crate::event_loop::{Coalesced, Heard};
+use crate::rpc::Rpc;
+use crate::services::unary::{self, Reply};
+use crate::services::{CertificateName, Services};
+use crate::state::Limits;
+
+/// As good as forever, and still a time that can be added to now.
+const FOREVER: Duration = Duration::from_secs(365 * 24 * 3600);
+
+/// Serves a client whose preface was seen, until it leaves, or `closing` has become true and its calls have ended.
+pub(super) async fn serve(
+    mut io: Coalesced,
+    kind: Traffic,
+    visitor: Visitor,
+    services: Arc<Services>,
+    mut closing: watch::Receiver<bool>,
+) -> Result<(), h2::Error> {
+    let event_loop = services.event_loop().clone();
+    let limits = &event_loop.state().limits;
+    let mut streams = Streams::new(event_loop.clone(), io.end_slowly());
+    let heard = io.heard();
+    let mut connection = settings(limits).handshake(io).await?;
+    let pings = connection.ping_pong().expect("it is asked for once");
+    let mut silent = pin!(until_silent(pings, heard, limits).fuse());
+    let mut closing = pin!(closing.wait_for(|closing| *closing).map(drop).fuse());
+    let router = Router {
+        kind,
+        visitor,
+        services,
+        room: HeaderRoom::default(),
+    };
+    let ended = poll_fn(|context| {
+        if closing.as_mut().poll(context).is_ready() {
+            connection.graceful_shutdown();
+        }
+        if silent.as_mut().poll(context).is_ready() {
+            connection.abrupt_shutdown(Reason::NO_ERROR);
+        }
+        streams.poll(context, |context: &mut Context<'_>| {
+            connection.poll_accept(context).map(|next| match next {
+                Some(Ok((request, respond))) => {
+                    ControlFlow::Continue(router.route(request, respond))
+                }
+                Some(Err(error)) => ControlFlow::Break(Err(error)),
+                None => ControlFlow::Break(Ok(())),
+            })
+        })
+    })
+    .await;
+    streams.leave().await;
+    ended
+}
+
+fn settings(limits: &Limits) -> Builder {
+    let mut builder = Builder::new();
+    builder
+        .max_concurrent_streams(limits.streams_max())
+        .max_pending_accept_reset_streams(http2::CANCELLED_CALLS_MAX)
+        .max_local_error_reset_streams(Some(http2::WRONG_FRAMES_MAX))
+        .max_header_list_size(http2::HEADER_BYTES_MAX)
+        .initial_window_size(http2::STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(http2::CONNECTION_WINDOW_BYTES);
+    builder
+}
+
+/// Asks a client that has said nothing for a while whether it is there; ends if it does not answer.
+async fn until_silent(mut pings: PingPong, heard: Heard, limits: &Limits) {
+    let Some(interval) = limits.keepalive_interval else {
+        return pending().await;
+    };
+    let patience = limits.keepalive_timeout.unwrap_or(FOREVER);
+    loop {
+        let last = heard.last();
+        sleep_until(last + interval.min(FOREVER)).await;
+        if heard.last() > last {
+            continue;
+        }
+        match timeout(patience, pings.ping(Ping::opaque())).await {
+            Ok(Ok(_)) => {}
+            // The connection ends by itself.
+            Ok(Err(_)) => return pending().await,
+            Err(_) => return,
+        }
+    }
+}
+
+/// What the requests of one connection have in common.
+struct Router {
+    kind: Traffic,
+    visitor: Visitor,
+    services: Arc<Services>,
+    room: HeaderRoom,
+}
+
+impl Router {
+    /// gRPC goes to the services, anything else to the pages.
+    fn route(&self, request: Request<RecvStream>, respond: SendResponse<Bytes>) -> Part {
+        // In a box, since it is passed on a few times.
+        let mut request = Box::new(request.map(Received::new));
+        clients::count_request(request.headers());
+        let content = request.headers().get(CONTENT_TYPE);
+        let is_grpc = content.is_some_and(|it| it.as_bytes().starts_with(b"application/grpc"));
+        if !self.room.admit(&mut request) {
+            let refused = move || async move { Reply::Whole(http2::refuse_headers(is_grpc)) };
+            return self.run(respond, refused);
+        }
+        let services = Arc::clone(&self.services);
+        if !is_grpc || !matches!(self.kind, Traffic::GrpcAndHttp | Traffic::Grpc) {
+            let (kind, visitor) = (self.kind, self.visitor.clone());
+            return self.run(respond, move || page(kind, visitor, services, request));
+        }
+        if let Some(user) = &self.visitor.user {
+            let name = CertificateName(Arc::clone(user));
+            request.extensions_mut().insert(name);
+        }
+        match Rpc::at(request.uri().path()) {
+            Some(Rpc::Range) => self.run(respond, || unary::range(services, request)),
+            Some(Rpc::Put) => self.run(respond, || unary::put(services, request)),
+            Some(Rpc::Txn) => self.run(respond, || unary::txn(services, request)),
+            _ => self.run(respond, move || {
+                let answering = services.call(request.map(Body::new));
+                answering.map(|Ok(response)| Reply::Whole(response))
+            }),
+        }
+    }
+
+    fn run<F: Future<Output = Reply> + Send + 'static>(
+        &self,
+        respond: SendResponse<Bytes>,
+        answer: impl FnOnce() -> F + Send + 'static,
+    ) -> Part {
+        let event_loop = self.services.event_loop().clone();
+        turn::in_turn(event_loop, exchange::run(respond, answer))
+    }
+}
+
+/// Pages have a date, as hyper gives them one over HTTP/1.
+async fn page(
+    kind: Traffic,
+    visitor: Visitor,
+    services: Arc<Services>,
+    request: Box<Request<Received>>,
+) -> Reply {
+    let mut page = pages::answer(kind, &visitor, &services, request.map(Body::new)).await;
+    let now = httpdate::fmt_http_date(SystemTime::now());
+    let now = now.try_into().expect("a date is ASCII");
+    page.headers_mut().insert(DATE, now);
+    Reply::Whole(page)
+}
