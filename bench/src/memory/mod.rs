@@ -60,7 +60,7 @@ pub(crate) struct Options {
 const WRITERS: u64 = 32;
 /// Reads of each kind at each size.
 const READS: u64 = 2_000;
-/// A server is at rest when its memory has not become less for so long.
+/// A server is at rest when its memory has not changed for so long.
 const REST: Duration = Duration::from_secs(5);
 /// How long it may take to start, or to come to rest.
 const PATIENCE: Duration = Duration::from_secs(1200);
@@ -328,11 +328,12 @@ impl Subject {
         let process = self.cluster.process_id(0);
         let process = process.ok_or_else(|| self.fail(&"it has ended"))?;
         let began = Instant::now();
-        let (mut least, mut since) = (u64::MAX, Instant::now());
+        let (mut last, mut since) = (0, Instant::now());
         while since.elapsed() < REST && began.elapsed() < PATIENCE {
             let (_, own) = resident_bytes(process);
-            if own < least / 200 * 199 {
-                (least, since) = (own, Instant::now());
+            // After writes it falls; after a start it rises, while values come out of the files.
+            if own.abs_diff(last) > last / 200 {
+                (last, since) = (own, Instant::now());
             }
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
