@@ -1,6 +1,6 @@
 //! A connection that speaks HTTP/2: its settings, where each of its requests goes, and its end.
 //!
-//! The protocol is h2's. hyper's server around it is left out: its layers took a part of each call that a get notices.
+//! The protocol is h2's. hyper's server around it is left out: for a get, its layers are a cost that counts.
 
 use std::future::{pending, poll_fn};
 use std::ops::ControlFlow;
