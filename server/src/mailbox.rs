@@ -80,6 +80,11 @@ impl Mailbox {
         self.tick.notify_one();
     }
 
+    /// Whether something has arrived since the last look.
+    pub(crate) fn has_news(&self) -> bool {
+        self.lock().woken
+    }
+
     /// Waits for the next reason to tick.
     pub(crate) async fn wait(&self) {
         self.tick.notified().await;

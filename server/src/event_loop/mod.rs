@@ -11,6 +11,7 @@
 //! were ready by then. Everything of an event loop stays on its thread: an [`EventLoop`] is a reference to it that
 //! connections and services hold, and that works nowhere else.
 
+mod conduct;
 mod ending;
 mod requests;
 mod session;
@@ -85,6 +86,8 @@ struct Local {
     clock: Clock,
     peers: Option<Arc<Transport>>,
     dirty: RefCell<Vec<Arc<Socket>>>,
+    /// The socket of the turn in slices, once it is dirty: no answer of others is to wait for its writing.
+    held: RefCell<Vec<Arc<Socket>>>,
     /// Whether the tick is going to look at the outbox and the dirty sockets anyway.
     scheduled: Cell<bool>,
     /// Until when the tick sleeps if nothing happens.
@@ -126,6 +129,7 @@ impl EventLoop {
             mailbox: parts.mailbox,
             state: parts.state,
             dirty: RefCell::default(),
+            held: RefCell::default(),
             scheduled: Cell::new(false),
             waits_until: Cell::new(Time::NEVER),
             turns: Turns::default(),
@@ -235,6 +239,9 @@ impl EventLoop {
     /// Has the tick write this socket.
     fn schedule_write(&self, socket: Arc<Socket>) {
         let local = self.local();
+        if local.turns.is_slice() {
+            return local.held.borrow_mut().push(socket);
+        }
         local.dirty.borrow_mut().push(socket);
         local.schedule();
     }
@@ -278,9 +285,20 @@ impl Drop for Answer<'_> {
 
 impl Local {
     fn schedule(&self) {
-        if !self.scheduled.replace(true) {
+        if !self.turns.is_slice() && !self.scheduled.replace(true) {
             self.mailbox.schedule();
         }
+    }
+
+    /// A turn in slices is over: what it has asked and written leaves.
+    fn release(&self) {
+        self.dirty.borrow_mut().append(&mut self.held.borrow_mut());
+        self.schedule();
+    }
+
+    /// Whether the tick has something to hand over, in or out.
+    fn is_tick_due(&self) -> bool {
+        self.scheduled.get() || self.mailbox.has_news()
     }
 
     /// Where the next reason to tick arrives, and when there is one anyway.
@@ -291,6 +309,7 @@ impl Local {
     }
 
     fn hand_out(&self, delivery: &mut Delivery, wakers: &mut Vec<Waker>) {
+        self.scheduled.set(true);
         self.mailbox.take(delivery);
         {
             let mut requests = self.requests.borrow_mut();

@@ -1,17 +1,20 @@
 //! Turns: how long one connection works before the others of its event loop go on.
 //!
 //! ```text
-//!   polled ─► reads and answers ─┬─► nothing more to do ─► when there is something
-//!                                └─► [`TURN`] is over ───► in a queue with its like: one at a time, each after everything
-//!                                                          else that is ready, and what arrives meanwhile
+//!   woken ─┬─ modest, or busy alone ───────────────────────► a turn at once
+//!          ├─ a stranger ─────────► the queue of strangers ─► a turn
+//!          ├─ its last turn was full ─┬► the queue of long ones ─┬► a turn
+//!          └─ busy beside modest ones ┘                          └► a turn in slices, and the others go between them
 //! ```
 //!
-//! A client that always has more to say would otherwise keep its thread for as long as the runtime lets a task: megabytes
-//! of frames. With the queue, a client with little to say waits for one such turn, however many there are. Nothing is
+//! A queue lets one go at a time, each after everything else that is ready, and what arrives meanwhile. A client that
+//! always has more to say would otherwise keep its thread for megabytes of frames, and a thousand that say a byte each
+//! would all go before the next call. What a turn in slices asks and answers still leaves together, at its end. Nothing is
 //! refused here.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
+use std::ops::ControlFlow;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -22,14 +25,37 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
 use super::EventLoop;
+use super::conduct::{Conduct, Standing};
 
 /// What a connection may do at once. Shorter turns cost speed, since less of it leaves together.
 pub(crate) const TURN: Duration = Duration::from_micros(250);
 
+/// What a modest connection waits for a busy one, besides the call that this one is in the middle of.
+const SLICE: Duration = Duration::from_micros(20);
+
+/// Looks at the clock that find a slice young: enough to reach one piece of work, however slow the machine is.
+const FREE_LOOKS: u32 = 3;
+
+/// How long turns are sliced after the call of a modest connection.
+const COMPANY_TIME: Duration = Duration::from_millis(100);
+
+/// How often one that gives way waits for the tick: a call needs it twice, and those of others may without end.
+const TICK_WAITS_MAX: usize = 3;
+
 /// Whose turn it is on one event loop.
 pub(super) struct Turns {
-    /// When the turn of the connection that runs is over.
+    /// When the turn or the slice of the connection that runs is over.
     end: Cell<Instant>,
+    /// Whether a slice runs.
+    is_slice: Cell<bool>,
+    /// What it has left of [`FREE_LOOKS`].
+    free_looks: Cell<u32>,
+    /// Calls that the connection which runs has made.
+    calls: Cell<u32>,
+    /// Until when a modest connection is expected to call again.
+    company_until: Cell<Instant>,
+    /// Which stranger goes on next.
+    strangers: Arc<Semaphore>,
     /// Which connection goes on next of those with much to say: one at a time.
     long: Arc<Semaphore>,
     /// Which page is made next: one at a time.
@@ -46,6 +72,11 @@ impl Default for Turns {
         let queue = || Arc::new(Semaphore::new(1));
         Self {
             end: Cell::new(Instant::now()),
+            is_slice: Cell::new(false),
+            free_looks: Cell::new(0),
+            calls: Cell::new(0),
+            company_until: Cell::new(Instant::now()),
+            strangers: queue(),
             long: queue(),
             pages: queue(),
             encoding: queue(),
@@ -55,14 +86,21 @@ impl Default for Turns {
 }
 
 impl Turns {
-    /// A connection is polled.
-    fn begin(&self, line: &Arc<Semaphore>) {
-        self.end.set(Instant::now() + TURN);
-        self.line.replace(Arc::clone(line));
+    /// Whether what is asked and written now waits for the end of a turn in slices.
+    pub(super) fn is_slice(&self) -> bool {
+        self.is_slice.get()
     }
 
-    /// Whether it has worked for long enough.
+    fn has_company(&self, now: Instant) -> bool {
+        now < self.company_until.get()
+    }
+
+    /// Whether the connection that runs has worked for long enough.
     fn is_over(&self) -> bool {
+        if let Some(left) = self.free_looks.get().checked_sub(1) {
+            self.free_looks.set(left);
+            return false;
+        }
         Instant::now() >= self.end.get()
     }
 
@@ -103,35 +141,139 @@ pub(crate) fn of_encoding(event_loop: &EventLoop) -> impl Future<Output = Place>
     turns.first_of(&turns.encoding)
 }
 
-/// Waits for the next turn of a connection that has used all of its last one. Those with little to say, and the tick, go
-/// between any two of them: what they wait for is one such turn, however many want one.
-async fn long(event_loop: &EventLoop) {
-    // A task that was woken while it ran is on its way to be polled once more. That is not to be taken for its turn.
-    pass_to_ready().await;
-    let turns = Arc::clone(&event_loop.local().turns.long);
-    let turn = first(turns).await;
-    pass().await;
-    drop(turn);
-}
-
-/// Runs a connection; each time that it is polled is a new turn.
+/// Runs a connection in turns.
 pub(crate) async fn in_turns<F: Future>(event_loop: EventLoop, connection: F) -> F::Output {
     let mut connection = pin!(connection);
-    let line = Arc::new(Semaphore::new(1));
+    let mut seat = Seat {
+        event_loop,
+        line: Arc::new(Semaphore::new(1)),
+        conduct: Conduct::default(),
+        used: Used::default(),
+    };
     loop {
-        let turn = poll_fn(|context| {
-            let turns = &event_loop.local().turns;
-            turns.begin(&line);
-            match connection.as_mut().poll(context) {
-                Poll::Ready(output) => Poll::Ready(Some(output)),
-                Poll::Pending if turns.is_over() => Poll::Ready(None),
-                Poll::Pending => Poll::Pending,
+        let (place, is_sliced) = seat.wait_for_turn().await;
+        let ended = loop {
+            let run = |context: &mut Context<'_>| seat.run(connection.as_mut(), context, is_sliced);
+            match at_once(run).await {
+                ControlFlow::Break(ended) => break ended,
+                ControlFlow::Continue(()) => {
+                    pass_to_ready().await;
+                    give_way(&seat.event_loop).await;
+                }
             }
-        });
-        if let Some(output) = turn.await {
-            return output;
+        };
+        if is_sliced {
+            seat.event_loop.local().release();
         }
-        long(&event_loop).await;
+        drop(place);
+        match ended {
+            Poll::Ready(output) => return output,
+            // A task that was woken while it ran is polled once more. That is not to be taken for its next turn.
+            Poll::Pending if seat.end_turn() => pass_to_ready().await,
+            Poll::Pending => once(|_| ()).await,
+        }
+    }
+}
+
+/// The connection that runs has made a call.
+pub(crate) fn count_call(event_loop: &EventLoop) {
+    let calls = &event_loop.local().turns.calls;
+    calls.set(calls.get().saturating_add(1));
+}
+
+/// What one connection has at its event loop.
+struct Seat {
+    event_loop: EventLoop,
+    line: Arc<Semaphore>,
+    conduct: Conduct,
+    /// Of its present turn, or of its last one.
+    used: Used,
+}
+
+/// What a connection has made of a turn.
+#[derive(Default)]
+struct Used {
+    time: Duration,
+    calls: u32,
+}
+
+impl Seat {
+    /// Gives its place, if it had to queue, and whether the turn is in slices.
+    async fn wait_for_turn(&mut self) -> (Option<OwnedSemaphorePermit>, bool) {
+        let (queue, is_sliced) = self.next_turn();
+        let Some(queue) = queue else {
+            return (None, is_sliced);
+        };
+        let place = first(queue).await;
+        give_way(&self.event_loop).await;
+        (Some(place), is_sliced)
+    }
+
+    fn next_turn(&mut self) -> (Option<Arc<Semaphore>>, bool) {
+        let (turns, now) = (&self.event_loop.local().turns, Instant::now());
+        let was_full = std::mem::take(&mut self.used).time >= TURN;
+        let standing = self.conduct.standing(now);
+        let is_sliced = standing == Standing::Busy && turns.has_company(now);
+        let queue = match standing {
+            _ if is_sliced || was_full => Some(&turns.long),
+            Standing::Stranger => Some(&turns.strangers),
+            Standing::Modest | Standing::Busy => None,
+        };
+        (queue.cloned(), is_sliced)
+    }
+
+    /// Polls it once; the turn goes on if that was a slice, and there is more to do and time for it.
+    fn run<F: Future>(
+        &mut self,
+        connection: Pin<&mut F>,
+        context: &mut Context<'_>,
+        is_slice: bool,
+    ) -> ControlFlow<Poll<F::Output>> {
+        let (turns, began) = (&self.event_loop.local().turns, Instant::now());
+        let (length, free_looks) = match is_slice {
+            true => (SLICE, FREE_LOOKS),
+            false => (TURN, 0),
+        };
+        turns.end.set(began + length);
+        turns.free_looks.set(free_looks);
+        turns.line.replace(Arc::clone(&self.line));
+        turns.is_slice.set(is_slice);
+        let polled = connection.poll(context);
+        turns.is_slice.set(false);
+        let took = began.elapsed();
+        self.used.time += took;
+        self.used.calls += turns.calls.take();
+        if polled.is_pending() && took >= length && self.used.time < TURN {
+            return ControlFlow::Continue(());
+        }
+        ControlFlow::Break(polled)
+    }
+
+    /// Notes what came of the turn; whether it was a full one.
+    fn end_turn(&mut self) -> bool {
+        let turns = &self.event_loop.local().turns;
+        // As good as now for what counts in tenths of a second.
+        let now = turns.end.get();
+        let was_full = self.used.time >= TURN;
+        self.conduct.on_turn(now, self.used.calls, was_full);
+        if self.used.calls > 0 && self.conduct.standing(now) == Standing::Modest {
+            turns.company_until.set(now + COMPANY_TIME);
+        }
+        was_full
+    }
+}
+
+/// Lets everything else go first, and modest connections have the answers that there are.
+async fn give_way(event_loop: &EventLoop) {
+    let must_wait = || {
+        let local = event_loop.local();
+        local.turns.has_company(Instant::now()) && local.is_tick_due()
+    };
+    for _ in 0..=TICK_WAITS_MAX {
+        pass().await;
+        if !must_wait() {
+            return;
+        }
     }
 }
 
@@ -190,6 +332,11 @@ pub(crate) async fn pass() {
     pass_to_ready().await;
 }
 
+/// Does something with the task's context, without waiting.
+async fn at_once<T>(mut work: impl FnMut(&mut Context<'_>) -> T) -> T {
+    poll_fn(|context| Poll::Ready(work(context))).await
+}
+
 /// Waits once, for what was asked to wake it.
 async fn once(mut ask: impl FnMut(&mut Context<'_>)) {
     let mut has_asked = false;
@@ -204,204 +351,4 @@ async fn once(mut ask: impl FnMut(&mut Context<'_>)) {
 }
 
 #[cfg(all(test, not(madsim)))]
-mod tests {
-    use std::sync::Mutex;
-    use std::sync::atomic::{AtomicUsize, Ordering};
-
-    use futures_util::StreamExt as _;
-    use futures_util::stream::FuturesUnordered;
-
-    use super::super::tests::event_loop;
-    use super::*;
-
-    #[derive(Clone, Default)]
-    struct Diary(Arc<Mutex<Vec<&'static str>>>);
-
-    impl Diary {
-        fn write(&self, who: &'static str) {
-            self.0.lock().expect("nobody panics").push(who);
-        }
-
-        fn read(&self) -> Vec<&'static str> {
-            self.0.lock().expect("nobody panics").clone()
-        }
-    }
-
-    #[tokio::test]
-    async fn a_connection_with_always_more_to_say_lets_the_others_go_first() {
-        let event_loop = event_loop();
-        let diary = Diary::default();
-        let greedy = tokio::spawn({
-            let (diary, mut turns) = (diary.clone(), 0);
-            let here = event_loop.clone();
-            let greedy = poll_fn(move |context| {
-                while !is_over(&here, context) {}
-                diary.write("greedy");
-                turns += 1;
-                if turns == 3 {
-                    return Poll::Ready(());
-                }
-                Poll::Pending
-            });
-            in_turns(event_loop, greedy)
-        });
-        let other = tokio::spawn({
-            let diary = diary.clone();
-            async move {
-                diary.write("other");
-                pass().await;
-                diary.write("other");
-            }
-        });
-        greedy.await.expect("it ends");
-        other.await.expect("it ends");
-        assert_eq!(diary.read()[..2], ["greedy", "other"]);
-    }
-
-    #[tokio::test]
-    async fn everybody_else_goes_between_two_long_turns() {
-        let event_loop = event_loop();
-        for greedy in [1, 3] {
-            among(&event_loop, greedy).await;
-        }
-    }
-
-    /// So many connections that always have more to say, and one task that looks in.
-    async fn among(event_loop: &EventLoop, greedy: usize) {
-        let diary = Diary::default();
-        let tasks: Vec<_> = (0..greedy)
-            .map(|_| {
-                let (diary, mut turns) = (diary.clone(), 0);
-                let event_loop = event_loop.clone();
-                let greedy = poll_fn({
-                    let event_loop = event_loop.clone();
-                    move |context| {
-                        while !is_over(&event_loop, context) {}
-                        diary.write("greedy");
-                        turns += 1;
-                        if turns == 4 {
-                            return Poll::Ready(());
-                        }
-                        Poll::Pending
-                    }
-                });
-                tokio::spawn(in_turns(event_loop, greedy))
-            })
-            .collect();
-        let other = tokio::spawn({
-            let diary = diary.clone();
-            async move {
-                loop {
-                    diary.write("other");
-                    pass().await;
-                }
-            }
-        });
-        for task in tasks {
-            task.await.expect("it ends");
-        }
-        other.abort();
-        // It cannot be known before its first turn that it will be a long one.
-        let entries = diary.read();
-        let later = &entries[greedy..];
-        let neighbours = later.windows(2).filter(|two| *two == ["greedy", "greedy"]);
-        assert_eq!(neighbours.count(), 0, "{entries:?}");
-    }
-
-    #[tokio::test]
-    async fn pages_of_busy_connections_do_not_hold_up_each_other() {
-        const BUSY: usize = 16;
-        let event_loop = event_loop();
-        let turns = Arc::new(AtomicUsize::new(0));
-        let page = |event_loop: &EventLoop| {
-            let event_loop = event_loop.clone();
-            async move { of_page(&event_loop).await }
-        };
-        for _ in 0..BUSY {
-            let (here, turns) = (event_loop.clone(), Arc::clone(&turns));
-            let mut waiting = Box::pin(page(&here));
-            let busy = poll_fn(move |context| {
-                if waiting.as_mut().poll(context).is_ready() {
-                    waiting.set(page(&here));
-                }
-                while !is_over(&here, context) {}
-                turns.fetch_add(1, Ordering::Relaxed);
-                Poll::<()>::Pending
-            });
-            tokio::spawn(in_turns(event_loop.clone(), busy));
-        }
-        while turns.load(Ordering::Relaxed) < 2 * BUSY {
-            pass().await;
-        }
-        let before = turns.load(Ordering::Relaxed);
-        in_turns(event_loop.clone(), page(&event_loop)).await;
-        let waited = turns.load(Ordering::Relaxed) - before;
-        assert!(waited <= 4 * BUSY, "{waited} turns");
-    }
-
-    #[tokio::test]
-    async fn what_is_left_of_a_turn_goes_on_in_its_order() {
-        let event_loop = event_loop();
-        let diary = Diary::default();
-        let mut calls = FuturesUnordered::new();
-        for name in ["first", "second", "third", "fourth"] {
-            let diary = diary.clone();
-            let call = async move {
-                let began = Instant::now();
-                while began.elapsed() < 2 * TURN {}
-                diary.write(name);
-            };
-            calls.push(in_turn(event_loop.clone(), call));
-        }
-        let here = event_loop.clone();
-        let all = poll_fn(move |context| {
-            while !is_over(&here, context)
-                && let Poll::Ready(done) = calls.poll_next_unpin(context)
-            {
-                if done.is_none() {
-                    return Poll::Ready(());
-                }
-            }
-            Poll::Pending
-        });
-        tokio::spawn(in_turns(event_loop, all))
-            .await
-            .expect("it ends");
-        assert_eq!(diary.read(), ["first", "second", "third", "fourth"]);
-    }
-
-    #[tokio::test]
-    async fn no_part_of_a_connection_begins_when_its_turn_is_over() {
-        let event_loop = event_loop();
-        let diary = Diary::default();
-        let mut calls = FuturesUnordered::new();
-        for _ in 0..2 {
-            let diary = diary.clone();
-            let call = async move {
-                let began = Instant::now();
-                while began.elapsed() < 2 * TURN {}
-                diary.write("call");
-            };
-            calls.push(in_turn(event_loop.clone(), call));
-        }
-        let connection = tokio::spawn({
-            let diary = diary.clone();
-            let connection = poll_fn(move |context| {
-                diary.write("turn");
-                loop {
-                    match calls.poll_next_unpin(context) {
-                        Poll::Ready(Some(())) => {}
-                        Poll::Ready(None) => return Poll::Ready(()),
-                        Poll::Pending => return Poll::Pending,
-                    }
-                }
-            });
-            in_turns(event_loop, connection)
-        });
-        connection.await.expect("it ends");
-        // A turn may find nothing to do.
-        let mut entries = diary.read();
-        entries.dedup_by(|next, one| *next == "turn" && *one == "turn");
-        assert_eq!(entries, ["turn", "call", "turn", "call"]);
-    }
-}
+mod tests;

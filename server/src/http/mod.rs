@@ -27,9 +27,12 @@ pub(crate) use quorate_daemon::pages::Answer;
 #[cfg(not(madsim))]
 use quorate_daemon::pages::profiles;
 use quorate_daemon::pages::{error, plain, query};
+use quorate_net::rt::JoinSet;
+use tokio::sync::Semaphore;
 use tonic::body::Body;
 use tracing::warn;
 
+use crate::clients::at_its_cost;
 use crate::config::{Config, ETCD_VERSION};
 use crate::metrics::{CONTENT_TYPE, Gauges, Metrics};
 
@@ -70,6 +73,8 @@ struct Shared {
     /// JSON calls, if they are offered.
     gateway: Option<Gateway>,
     metrics: Arc<Metrics>,
+    /// Whose page of them is made.
+    rendering: Arc<Semaphore>,
     /// How the process was called, for `/debug/vars`.
     arguments: Vec<String>,
     /// Whether `/debug/pprof/` is there.
@@ -89,6 +94,7 @@ impl Pages {
                 host_whitelist,
                 gateway: config.gateway.then(Gateway::new),
                 metrics,
+                rendering: Arc::new(Semaphore::new(1)),
                 arguments,
                 #[cfg(not(madsim))]
                 profiles: config.profiles,
@@ -219,8 +225,31 @@ impl Pages {
         answer
             .headers_mut()
             .insert(header::CONTENT_TYPE, HeaderValue::from_static(CONTENT_TYPE));
-        let text = self.shared.metrics.render(&member.gauges());
+        let text = self.render(member.gauges()).await;
         compression::fill(answer, text, asked).await
+    }
+
+    /// Beside the IO thread, if this is one: its connections would wait for a millisecond. One page at a time.
+    async fn render(&self, gauges: Gauges) -> String {
+        let metrics = Arc::clone(&self.shared.metrics);
+        if tokio::runtime::Handle::try_current().is_err() {
+            return metrics.render(&gauges);
+        }
+        let render = at_its_cost(move || metrics.render(&gauges));
+        let place = Arc::clone(&self.shared.rendering).acquire_owned();
+        // By a task of its own: a connection that is slow to see that it is first would keep all others waiting.
+        let mut rendering = JoinSet::new();
+        rendering.spawn(async move {
+            let place = place.await;
+            let rendered = tokio::task::spawn_blocking(move || {
+                let _place = place;
+                render()
+            });
+            rendered.await.unwrap_or_default()
+        });
+        // Only a runtime that ends drops a task.
+        let rendered = rendering.join_next().await;
+        rendered.and_then(Result::ok).unwrap_or_default()
     }
 
     fn variables(&self) -> Answer {

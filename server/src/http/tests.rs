@@ -453,3 +453,13 @@ async fn metrics_are_compressed_for_who_asks_for_it() {
     let body = answer.into_body().collect().await.unwrap().to_bytes();
     assert!(body.starts_with(&[0x1f, 0x8b]), "gzip begins like this");
 }
+
+#[tokio::test]
+async fn metrics_are_made_beside_the_thread_that_serves_them() {
+    let (pages, member) = (pages_of(""), well());
+    let request = Request::get("/metrics").body(()).unwrap();
+    let mut answer = std::pin::pin!(pages.answer(Surface::Metrics, &request, &member));
+    assert!(futures_util::FutureExt::now_or_never(answer.as_mut()).is_none());
+    let page = answer.await.into_body().collect().await.unwrap().to_bytes();
+    assert!(String::from_utf8_lossy(&page).contains("\netcd_server_has_leader "));
+}

@@ -26,7 +26,7 @@ use tracing::debug;
 
 use super::{Opening, Traffic, Visitor, http2, pages};
 use crate::clients;
-use crate::event_loop::Coalesced;
+use crate::event_loop::{Coalesced, turn};
 #[cfg(not(madsim))]
 use crate::http::gateway::websocket::Seat;
 use crate::services::Services;
@@ -117,23 +117,25 @@ async fn serve_http1(
     let (visitor, services) = (&visitor, &services);
     #[cfg(not(madsim))]
     let seat = Seat::default();
-    let connection =
-        http1::Builder::new()
-            .timer(Timer::new())
-            .header_read_timeout(HEADER_TIMEOUT)
-            .max_buf_size(HTTP1_HEADER_BYTES_MAX)
-            .serve_connection(
-                io,
-                service_fn(|request: http::Request<Incoming>| {
-                    clients::count_request(request.headers());
-                    #[cfg(not(madsim))]
-                    let request = with_seat(request, &seat);
-                    let request = request.map(Body::new);
-                    async move {
-                        Ok::<_, Infallible>(pages::answer(kind, visitor, services, request).await)
-                    }
-                }),
-            );
+    let connection = http1::Builder::new()
+        .timer(Timer::new())
+        .header_read_timeout(HEADER_TIMEOUT)
+        .max_buf_size(HTTP1_HEADER_BYTES_MAX)
+        .serve_connection(
+            io,
+            service_fn(|request: http::Request<Incoming>| {
+                clients::count_request(request.headers());
+                #[cfg(not(madsim))]
+                let request = with_seat(request, &seat);
+                let request = request.map(Body::new);
+                async move {
+                    let answer = pages::answer(kind, visitor, services, request).await;
+                    // Not before: its body may never come.
+                    turn::count_call(services.event_loop());
+                    Ok::<_, Infallible>(answer)
+                }
+            }),
+        );
     #[cfg(not(madsim))]
     let connection = connection.with_upgrades();
     let mut connection = pin!(connection);

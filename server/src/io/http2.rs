@@ -125,6 +125,7 @@ impl Router {
         // In a box, since it is passed on a few times.
         let mut request = Box::new(request.map(Received::new));
         clients::count_request(request.headers());
+        turn::count_call(self.services.event_loop());
         let content = request.headers().get(CONTENT_TYPE);
         let is_grpc = content.is_some_and(|it| it.as_bytes().starts_with(b"application/grpc"));
         if !self.room.admit(&mut request) {
