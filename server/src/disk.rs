@@ -1,8 +1,7 @@
 //! The real disk: files that are written with positional writes and read through memory maps.
 //!
 //! This module owns how [`Disk`]'s promises are kept on Linux, and that one process has a data directory to itself.
-//! It never knows what is in a file. With `shrinking` it is the only place of this crate with
-//! `unsafe` code.
+//! It never knows what is in a file.
 //!
 //! ```text
 //! <data directory>      flock by MmapDisk            excludes a second quorate
@@ -10,17 +9,15 @@
 //!                       along when it is replaced    anything else
 //!   member/wal/*.wal    OFD lock by each open file   excludes etcd, which fails on this lock
 //! ```
-//!
-//! A file is filled with real zeros when it is made, not just allocated: a write into allocated but unwritten blocks
-//! changes metadata, and its sync then costs a journal commit. It also means that a full disk is found
-//! when a file is made, never when a map of it is touched.
 
 mod shrinking;
+pub(crate) mod unreadable;
+mod zeros;
 
 use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, ErrorKind};
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -28,6 +25,7 @@ use bytes::Bytes;
 use memmap2::{Mmap, UncheckedAdvice};
 use quorate_core::disk::{Content, Disk, DiskError, DiskErrorKind, DiskFile};
 
+use self::zeros::Placement;
 use crate::vitals::Activity;
 
 /// The file that etcd locks first.
@@ -36,9 +34,6 @@ const DATABASE: &str = "member/snap/db";
 /// etcd's modes: no other user reads a key.
 const FILE_MODE: u32 = 0o600;
 const DIRECTORY_MODE: u32 = 0o700;
-
-/// How much is zeroed at once.
-const ZEROS: &[u8] = &[0; 256 * 1024];
 
 /// A data directory, held by this process. Clones are handles to the same one.
 #[derive(Clone, Debug)]
@@ -216,9 +211,11 @@ impl Disk for MmapDisk {
             .open(&full)
             .map_err(failed)?;
         let mut file = MmapFile {
+            placement: Placement::of(&file),
             file,
             path: path.to_owned(),
             length: 0,
+            zeros_from: 0,
             syncs: self.syncs,
             activity: self.activity.clone(),
         };
@@ -240,9 +237,11 @@ impl Disk for MmapDisk {
             .map_err(failed)?;
         let length = file.metadata().map_err(failed)?.len();
         let file = MmapFile {
+            placement: Placement::of(&file),
             file,
             path: path.to_owned(),
             length,
+            zeros_from: length,
             syncs: self.syncs,
             activity: self.activity.clone(),
         };
@@ -294,6 +293,9 @@ pub struct MmapFile {
     path: String,
     /// What the file system says, kept so that asking is free.
     length: u64,
+    /// From here to the end nothing was written but zeros. No file has two handles that write.
+    zeros_from: u64,
+    placement: Placement,
     /// As those of the disk.
     syncs: bool,
     activity: Activity,
@@ -327,10 +329,11 @@ impl DiskFile for MmapFile {
     }
 
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
-        self.file
-            .write_all_at(bytes, offset)
+        let (end, zeros) = (offset + bytes.len() as u64, self.zeros_from..self.length);
+        self.zeros_from = self.zeros_from.max(end);
+        zeros::write(&self.file, offset, bytes, zeros)
             .map_err(|error| failed("write", &self.path, &error))?;
-        self.length = self.length.max(offset + bytes.len() as u64);
+        self.length = self.length.max(end);
         Ok(())
     }
 
@@ -342,6 +345,7 @@ impl DiskFile for MmapFile {
         };
         changed.map_err(|error| failed("truncate", &self.path, &error))?;
         self.length = length;
+        self.zeros_from = self.zeros_from.min(length);
         Ok(())
     }
 
@@ -356,16 +360,11 @@ impl DiskFile for MmapFile {
 }
 
 impl MmapFile {
-    /// Makes the file longer with zeros that are really there.
+    /// Makes the file longer with zeros.
     fn extend(&mut self, length: u64) -> io::Result<()> {
-        allocate(&self.file, self.length, length - self.length)?;
-        while self.length < length {
-            let bytes = (length - self.length).min(ZEROS.len() as u64);
-            self.file
-                .write_all_at(&ZEROS[..bytes as usize], self.length)?;
-            self.length += bytes;
-            self.activity.note();
-        }
+        let zeros = self.length..length;
+        self.placement.extend(&self.file, zeros, &self.activity)?;
+        self.length = length;
         Ok(())
     }
 
@@ -426,37 +425,6 @@ fn lock_segment(file: &File) -> io::Result<()> {
 #[cfg(not(target_os = "linux"))]
 fn lock_segment(file: &File) -> io::Result<()> {
     file.try_lock().map_err(io::Error::from)
-}
-
-/// Reserves blocks, so that a file is in few pieces and a full disk is found before anything is written.
-#[cfg(target_os = "linux")]
-fn allocate(file: &File, offset: u64, bytes: u64) -> io::Result<()> {
-    let too_large = |_| io::Error::from_raw_os_error(libc::EFBIG);
-    let (offset, bytes) = (
-        offset.try_into().map_err(too_large)?,
-        bytes.try_into().map_err(too_large)?,
-    );
-    if bytes == 0 {
-        return Ok(());
-    }
-    loop {
-        // SAFETY: The descriptor is open as long as `file` is; the call takes numbers only.
-        if unsafe { libc::fallocate(file.as_raw_fd(), 0, offset, bytes) } == 0 {
-            return Ok(());
-        }
-        let error = io::Error::last_os_error();
-        match error.raw_os_error() {
-            // Not every file system can; writing the zeros reserves them just as well.
-            Some(libc::EOPNOTSUPP | libc::ENOSYS) => return Ok(()),
-            Some(libc::EINTR) => {}
-            _ => return Err(error),
-        }
-    }
-}
-
-#[cfg(not(target_os = "linux"))]
-fn allocate(_: &File, _: u64, _: u64) -> io::Result<()> {
-    Ok(())
 }
 
 fn locked(path: &str) -> DiskError {

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use crate::config::{self, Outcome, Refusal};
 use crate::log::{self, lines};
-use crate::{proxy, run};
+use crate::{disk, proxy, run};
 
 /// The exit code of a misused command line.
 const MISUSED: u8 = 2;
@@ -75,6 +75,7 @@ fn serve(config: &config::Config, arguments: &[String]) -> ExitCode {
             arguments,
         );
     }
+    disk::unreadable::report_at_fault();
     lines::running(arguments);
     lines::notices(&config.notices);
     match run::run(config, arguments) {

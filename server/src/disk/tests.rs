@@ -444,3 +444,60 @@ fn a_borrowed_value_that_is_damaged_is_no_answer() {
     file.write_at(at.unwrap() as u64 + 50, &[8]).unwrap();
     view.get(b"key");
 }
+
+/// The test runs itself as the member that is to end.
+#[test]
+#[cfg(target_os = "linux")]
+fn a_borrowed_value_that_is_missing_ends_the_member_with_the_name_of_its_file() {
+    use std::os::unix::process::ExitStatusExt as _;
+    const DIRECTORY: &str = "DIRECTORY_OF_THE_MEMBER";
+    if let Some(directory) = std::env::var_os(DIRECTORY) {
+        crate::log::init(&crate::config::LogConfig::default()).unwrap();
+        unreadable::report_at_fault();
+        let mut disk = MmapDisk::open(directory).unwrap();
+        let view = begun_with(&mut disk, &[7; 5_000]);
+        disk.open(DATABASE).unwrap().truncate(0).unwrap();
+        view.get(b"key");
+        return;
+    }
+    let directory = tempfile::tempdir().unwrap();
+    let data = directory.path().canonicalize().unwrap().join("a member");
+    let member = std::process::Command::new(std::env::current_exe().unwrap())
+        .args(["--nocapture", "a_borrowed_value_that_is_missing"])
+        .env(DIRECTORY, &data)
+        .current_dir(directory.path())
+        .output()
+        .unwrap();
+    let said = String::from_utf8_lossy(&member.stderr);
+    let line = format!("{}: its device has failed", data.join(DATABASE).display());
+    assert!(said.contains(&line), "{said}");
+    assert_eq!(member.status.signal(), Some(libc::SIGBUS));
+}
+
+proptest::proptest! {
+    #![proptest_config(proptest::test_runner::Config::with_cases(64))]
+
+    #[test]
+    fn a_file_holds_what_was_written_and_zeros_elsewhere(
+        steps in proptest::collection::vec((0..6_u8, 0..12_000_usize, 1..5_000_usize), 1..12),
+    ) {
+        let (_directory, disk) = disk();
+        let mut disk = disk.without_syncs();
+        let (mut file, mut model) = (disk.create("file", 10_000).unwrap(), vec![0; 10_000]);
+        for (kind, at, len) in steps {
+            match kind {
+                0 => file = disk.open("file").unwrap(),
+                1 => {
+                    file.truncate(at as u64).unwrap();
+                    model.resize(at, 0);
+                }
+                byte => {
+                    file.write_at(at as u64, &vec![byte; len]).unwrap();
+                    model.resize(model.len().max(at + len), 0);
+                    model[at..at + len].fill(byte);
+                }
+            }
+            assert!(std::fs::read(disk.root().join("file")).unwrap() == model);
+        }
+    }
+}
