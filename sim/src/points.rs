@@ -82,6 +82,16 @@ pub const POINTS: &[Point] = &[
         "a member refused to start from a damaged disk",
     ),
     point(
+        "borrowed.rotted",
+        "borrowed value rotted",
+        "a value changed that a running member still had in a file",
+    ),
+    point(
+        "borrowed.refused",
+        "borrowed value refused",
+        "a member that read such a value ended, and named the file",
+    ),
+    point(
         "member.stopped-by-disk",
         "stopped by its disk",
         "a failed disk operation made a member stop",

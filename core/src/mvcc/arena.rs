@@ -14,6 +14,7 @@
 
 pub(super) mod held;
 pub(super) mod repack;
+mod rot;
 
 use std::collections::VecDeque;
 use std::sync::Arc;

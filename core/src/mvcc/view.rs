@@ -183,6 +183,12 @@ impl View {
         Packer::new(Arc::clone(&self.shared))
     }
 
+    /// For simulations: flips a bit of one value that is borrowed from the image or the log, whichever has a file at this
+    /// path. Whether there was one; who reads it panics.
+    pub fn rot_borrowed(&self, path: &str, draw_below: impl FnMut(usize) -> usize) -> bool {
+        self.shared.write().arena.rot_borrowed(path, draw_below)
+    }
+
     /// Holds off the removal of compacted rows, for a scan of the whole history as it is now.
     pub fn pin(&self) -> Pin {
         let state = self.shared.read();

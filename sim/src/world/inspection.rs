@@ -85,7 +85,8 @@ impl World {
             return Ok(());
         }
         self.inspect_image(member)?;
-        let Some(process) = &self.machines[&member].process else {
+        let process = self.machines[&member].process.as_ref();
+        let Some(process) = process.filter(|_| self.rotting() != Some(member)) else {
             return Ok(());
         };
         let (applied, view) = (process.node.applied().0, process.node.view());

@@ -29,6 +29,7 @@ mod quorum_lost;
 mod quota;
 mod reading;
 mod replace;
+mod rotting;
 mod sessions;
 mod snapshots;
 mod storage;
@@ -125,6 +126,8 @@ pub struct World {
     faults: Vec<FaultState>,
     /// Faults whose beginning or end waits for something.
     awaited: Vec<usize>,
+    /// The last member, and its life, of which a borrowed value has rotted.
+    rotted: Option<(MemberId, u64)>,
     /// Draws which members heal first.
     healing: Stream,
     audit: Stream,
@@ -268,6 +271,7 @@ impl World {
                 .map(|number| FaultState::new(seed, number))
                 .collect(),
             awaited: Vec::new(),
+            rotted: None,
             healing: Stream::new(seed, Purpose::Heal, 0),
             audit: Stream::new(seed, Purpose::Audit, 0),
             image_audit: Stream::new(seed, Purpose::Audit, 2),
@@ -423,6 +427,13 @@ impl World {
                 "the run has too many events",
             ));
         }
+        match self.rotting() {
+            Some(member) => self.handle_beside_rot(member, event),
+            None => self.handle(event),
+        }
+    }
+
+    fn handle(&mut self, event: Event) -> Result<bool, Violation> {
         match event {
             Event::Deliver(delivery) => self.on_delivery(delivery),
             Event::Snapshot(parcel) => self.on_snapshot(*parcel)?,

@@ -171,6 +171,7 @@ impl World {
             compacted: view.compact_revision().0,
             voters: process.node.conf_state().voters.len() as u64,
         };
+        let is_rotting = self.rotting() == Some(member);
         record::add(|record| {
             let now = record.now();
             record.meet(member, || name(member));
@@ -189,7 +190,8 @@ impl World {
             };
             record.histories.cluster.note(now, (), Some(cluster));
             let is_new = record.histories.members.at(&member, now).is_none();
-            if is_new || position.applied != before.applied {
+            // To look at its values might end it, in a run that is recorded and in no other.
+            if (is_new || position.applied != before.applied) && !is_rotting {
                 record.note_content(member, &process.node);
             }
             record.histories.members.note(now, member, Some(state));

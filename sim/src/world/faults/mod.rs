@@ -222,6 +222,7 @@ impl World {
                 self.trace.event(self.now_ns, &[10], rotten.as_bytes(), || {
                     line(&super::name(member), "has rot", &rotten)
                 });
+                self.rot_borrowed(number, member, &rotten);
             }
             other => unreachable!("{other:?} is not a fault of a disk"),
         }

@@ -1,0 +1,71 @@
+//! Rot under a member that runs: after a start it serves long values from its mapped files, and sees what changes there.
+//!
+//! ```text
+//!   a sector rots ─► a borrowed value has another bit ─┬─► it is read: the member ends, and names the file
+//!                                                      └─► it is not: the member is stopped when everything heals
+//! ```
+//!
+//! The oracles judge such a member as any other, so that a wrong answer is a failure.
+
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+
+use quorate_core::checkpoint::DATABASE;
+use quorate_core::types::MemberId;
+
+use super::{Event, World};
+use crate::check::Violation;
+
+/// What a member says after the name of the file.
+const CHANGED: &str = "has changed on the disk";
+
+/// What it may name.
+const FILES: [&str; 2] = [DATABASE, "member/wal"];
+
+impl World {
+    /// Shows a member that this file has rotted. One member at a time: a panic does not tell whose it is.
+    pub(super) fn rot_borrowed(&mut self, number: usize, member: MemberId, path: &str) {
+        let Some(process) = &self.machines[&member].process else {
+            return;
+        };
+        let view = process.node.view();
+        if self.rotting().is_some_and(|other| other != member) {
+            return;
+        }
+        let stream = self.fault_stream(number);
+        if view.rot_borrowed(path, |count| stream.below(count as u64) as usize) {
+            self.rotted = Some((member, self.machines[&member].life));
+            self.count("borrowed value rotted");
+        }
+    }
+
+    /// The member whose process may hold such a value.
+    pub(super) fn rotting(&self) -> Option<MemberId> {
+        let (member, life) = self.rotted?;
+        (self.machines[&member].life == life).then_some(member)
+    }
+
+    /// An event that may be the end of that member.
+    pub(super) fn handle_beside_rot(
+        &mut self,
+        member: MemberId,
+        event: Event,
+    ) -> Result<bool, Violation> {
+        if matches!(event, Event::Heal) {
+            self.crash(member);
+            return self.handle(event);
+        }
+        let panic = match catch_unwind(AssertUnwindSafe(|| self.handle(event))) {
+            Ok(handled) => return handled,
+            Err(panic) => panic,
+        };
+        let names_a_file = |said: &&String| {
+            said.contains(CHANGED) && FILES.iter().any(|file| said.starts_with(file))
+        };
+        let Some(said) = panic.downcast_ref::<String>().filter(names_a_file) else {
+            resume_unwind(panic);
+        };
+        self.count("borrowed value refused");
+        self.stop_for_damage(member, said);
+        Ok(true)
+    }
+}
