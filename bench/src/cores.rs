@@ -1,7 +1,9 @@
 //! Which core a thread runs on, and before whom: servers and clients of a measurement are kept apart by it.
 
+use std::process::{Command, Stdio};
+
 use rustix::process::setpriority_process;
-use rustix::thread::{CpuSet, sched_setaffinity};
+use rustix::thread::{CpuSet, gettid, sched_setaffinity};
 
 /// Keeps this thread, and all threads and processes that it starts from now on, on one core.
 pub(crate) fn stay_on(core: usize) -> Result<(), String> {
@@ -13,11 +15,28 @@ pub(crate) fn stay_on(core: usize) -> Result<(), String> {
     sched_setaffinity(None, &cores).map_err(|error| format!("core {core}: {error}"))
 }
 
-/// Lets this thread run before all others of its core: what it measures is then how long a server takes to answer, not
-/// how long its own client waits for the core that both are on.
+/// Gives this thread the largest share of its core: what it measures is then how long a server takes to answer, not how long
+/// its own client waits for the core that both are on.
 pub(crate) fn go_first() {
     const FIRST: i32 = -20;
     if let Err(error) = setpriority_process(None, FIRST) {
         println!("the well-behaved clients wait for their core as the servers do: {error}");
     }
+}
+
+/// For a thread with little to do: it also runs as soon as it is woken, where a large share still lets another one end its
+/// slice of time. Threads that it starts do not. Whether that was permitted.
+pub(crate) fn go_at_once() -> bool {
+    let thread = gettid().as_raw_nonzero().to_string();
+    let changed = Command::new("chrt")
+        .args(["--fifo", "--reset-on-fork", "--pid", "1", &thread])
+        .stderr(Stdio::null())
+        .status();
+    changed.is_ok_and(|status| status.success())
+}
+
+/// Gives this thread, and the processes that it starts, what others leave of the cores.
+pub(crate) fn go_last() -> Result<(), String> {
+    const LAST: i32 = 19;
+    setpriority_process(None, LAST).map_err(|error| format!("the lowest priority: {error}"))
 }

@@ -17,6 +17,8 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use hdrhistogram::Histogram;
 use quorate_sim_real::patience::until;
+use rand::rngs::SmallRng;
+use rand::{RngExt as _, SeedableRng as _};
 use tempfile::TempDir;
 
 use super::load::drive;
@@ -24,13 +26,13 @@ use super::raw;
 use super::report::median;
 use super::work::Work;
 use crate::cluster::Cluster;
-use crate::cores::{go_first, stay_on};
+use crate::cores::{go_at_once, go_first, stay_on};
 use crate::http2::{Connection, What};
 
 /// Ordinary clients.
 const CLIENTS: u64 = 8;
 
-/// Between the beginnings of two calls of an ordinary client.
+/// An ordinary client makes one call in each such time, at any moment of it.
 const PACE: Duration = Duration::from_millis(10);
 
 /// In the store.
@@ -176,8 +178,7 @@ impl Server {
         let seen: Vec<_> = thread::scope(|scope| {
             let clients = (0..CLIENTS).map(|number| {
                 scope.spawn(move || {
-                    // Not all at the same moment.
-                    thread::sleep(PACE * number as u32 / CLIENTS as u32);
+                    go_at_once();
                     call_now_and_then(&self.address, number, end)
                 })
             });
@@ -204,9 +205,12 @@ fn call_now_and_then(address: &str, number: u64, end: Instant) -> io::Result<His
     });
     let mut seen = Histogram::new_with_bounds(1, 60_000_000, 3).expect("legal bounds");
     let mut events = Vec::new();
+    let mut random = SmallRng::seed_from_u64(number);
     let mut due = Instant::now();
     while due < end {
-        thread::sleep(due.saturating_duration_since(Instant::now()));
+        // In step with the greedy client it would meet every burst, or none.
+        let moment = due + PACE.mul_f64(random.random());
+        thread::sleep(moment.saturating_duration_since(Instant::now()));
         works.reverse();
         let (method, request) = &mut works[0];
         let began = Instant::now();

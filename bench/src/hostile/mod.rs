@@ -26,7 +26,7 @@ use clap::Args;
 
 use crate::cluster::Cluster;
 use crate::compare::process::resident_bytes;
-use crate::cores::{go_first, stay_on};
+use crate::cores::{go_at_once, go_first, stay_on};
 use attacks::Attack;
 use quorate_sim_real::patience::until;
 use row::{Round, Row, Summary};
@@ -91,6 +91,7 @@ pub(crate) async fn run(options: &Options) -> Result<bool, String> {
         targets.push(Target::start(options, server, directory.path()).await?);
     }
     go_first();
+    go_at_once();
     let chosen = attacks::all();
     let chosen = chosen
         .into_iter()

@@ -4,6 +4,7 @@
 //! measured at rest, and every value that is read is compared with the one that was written. In the end both are killed, and
 //! measured once more after their restart.
 
+mod disk;
 pub(crate) mod objects;
 mod parts;
 mod peak;
@@ -54,6 +55,10 @@ pub(crate) struct Options {
     /// Where the servers keep their data.
     #[arg(long)]
     directory: Option<PathBuf>,
+    /// Count all that is used of the directory's file system, which nothing else is to be on. Of one that compresses, such
+    /// as btrfs, the files do not tell what they take.
+    #[arg(long, requires = "directory", conflicts_with = "etcd")]
+    whole_file_system: bool,
 }
 
 /// Requests in flight while data are written.
@@ -101,6 +106,8 @@ struct Subject {
     name: &'static str,
     cluster: Cluster,
     directory: PathBuf,
+    /// What it takes of the disk, by its directory.
+    disk_bytes: fn(&Path) -> Result<u64, String>,
     client: KvClient<Channel>,
     peak: Peak,
     /// The revision of each version of each pod.
@@ -140,6 +147,7 @@ pub(crate) async fn a_byte(
         seed: 1,
         output: PathBuf::new(),
         directory: None,
+        whole_file_system: false,
     };
     let points = measure(&options, directory, false).await?;
     let point = points.last().ok_or("nothing was measured")?;
@@ -156,6 +164,9 @@ async fn measure(
     restarts: bool,
 ) -> Result<Vec<Point>, String> {
     let mut subjects = vec![start("quorate", &options.ours, directory).await?];
+    if options.whole_file_system {
+        subjects[0].disk_bytes = disk::of_file_system;
+    }
     if let Some(etcd) = &options.etcd {
         subjects.push(start("etcd", etcd, directory).await?);
     }
@@ -212,6 +223,7 @@ async fn start(name: &'static str, binary: &Path, directory: &Path) -> Result<Su
         name,
         cluster,
         directory,
+        disk_bytes: |directory| Ok(disk::of_files(directory)),
         client,
         peak,
         revisions: Vec::new(),
@@ -345,7 +357,7 @@ impl Subject {
             peak_bytes: self.peak.bytes().max(own_bytes),
             restart_ms: None,
             resident_bytes,
-            disk_bytes: disk_bytes(&self.directory),
+            disk_bytes: (self.disk_bytes)(&self.directory)?,
             newest_us,
             oldest_us,
             hash_ms: self.hash().await?,
@@ -389,18 +401,4 @@ impl Subject {
         hash.map_err(|error| self.fail(&error))?;
         Ok(began.elapsed().as_millis() as u64)
     }
-}
-
-/// The blocks of all files below a directory.
-fn disk_bytes(directory: &Path) -> u64 {
-    use std::os::unix::fs::MetadataExt as _;
-    let Ok(entries) = std::fs::read_dir(directory) else {
-        return 0; // It was removed just now.
-    };
-    let of = |entry: std::fs::DirEntry| match entry.metadata() {
-        Ok(metadata) if metadata.is_dir() => disk_bytes(&entry.path()),
-        Ok(metadata) => metadata.blocks() * 512,
-        Err(_) => 0,
-    };
-    entries.flatten().map(of).sum()
 }

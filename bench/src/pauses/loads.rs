@@ -11,6 +11,7 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request;
 
 use crate::cluster::{Cluster, free_ports};
+use crate::cores::go_last;
 use crate::http2::{Connection, What};
 use crate::memory::objects::Objects;
 
@@ -181,7 +182,9 @@ impl Side<'_> {
         std::fs::create_dir_all(&directory).map_err(said)?;
         let cluster = &mut self.cluster;
         let place = cluster.join(self.binary, &directory, &peer_url, self.flags)?;
-        cluster.start(place)?;
+        // It stands for another machine: its threads are not to take the cores from the member that is measured.
+        let start = || go_last().and_then(|()| cluster.start(place));
+        thread::scope(|scope| scope.spawn(start).join().expect("no panic"))?;
         let url = cluster.client_urls().remove(place);
         let began = Instant::now();
         // Learners answer nothing but what may be old.

@@ -7,9 +7,11 @@
 //!
 //! Servers and clients share the machine; only the thread of the puts goes before all others. A put waits for a sync of
 //! the log at least: the longest sync is shown beside it, and without syncs what is left are the server's own delays.
+//! So is how long the whole machine stood still, and the longest wait without that.
 
 mod loads;
 mod puts;
+mod stops;
 mod syncs;
 
 use std::ops::Range;
@@ -24,6 +26,7 @@ use tempfile::TempDir;
 use crate::cluster::Cluster;
 use loads::{Load, Side};
 use puts::Waits;
+use stops::Stops;
 use syncs::Syncs;
 
 /// Puts go on for this long before a load begins: by then what the last one has left behind has ended.
@@ -69,7 +72,7 @@ fn gigabytes(text: &str) -> Result<f64, String> {
 pub(crate) fn run(options: &Options) -> Result<bool, String> {
     let disk = options.directory.clone().unwrap_or_else(std::env::temp_dir);
     println!(
-        "  server     beside                 longest put ms   above 20 ms   refused   longest sync ms   client late ms    took s"
+        "  server     beside                 longest put ms   above 20 ms   refused   longest sync ms   client late ms    took s   machine stood s   longest without ms"
     );
     for binary in std::iter::once(&options.server).chain(&options.beside) {
         let directory = TempDir::new_in(&disk);
@@ -110,19 +113,21 @@ fn measure(options: &Options, binary: &Path, name: &str, directory: &Path) -> Re
     for load in Load::chosen(&options.only) {
         let address = side.address.clone();
         let is_over = AtomicBool::new(false);
-        let (ran, puts) = thread::scope(|scope| {
+        let (ran, puts, stops) = thread::scope(|scope| {
+            let watching = scope.spawn(|| Stops::watch(&is_over));
             let putting =
                 scope.spawn(|| puts::put_steadily(&address, options.puts_per_second, &is_over));
             thread::sleep(REST);
             let ran = beside(&mut side, load);
             is_over.store(true, Ordering::Relaxed);
-            (ran, putting.join().expect("no panic"))
+            let stops = watching.join().expect("no panic");
+            (ran, putting.join().expect("no panic"), stops)
         });
         let ((time, syncs), puts) = (ran?, puts?);
         side.clean()?;
-        let waits = Waits::during(&puts, &time);
+        let waits = Waits::during(&puts, &time, &stops);
         println!(
-            "  {name:<10} {:<22} {:>14.1} {:>13} {:>9} {:>17} {:>16.1} {:>9.1}",
+            "  {name:<10} {:<22} {:>14.1} {:>13} {:>9} {:>17} {:>16.1} {:>9.1} {:>17.2} {:>20.1}",
             load.name(),
             waits.longest.as_secs_f64() * 1e3,
             waits.long,
@@ -130,6 +135,8 @@ fn measure(options: &Options, binary: &Path, name: &str, directory: &Path) -> Re
             syncs.longest(),
             waits.client_late.as_secs_f64() * 1e3,
             (time.end - time.start).as_secs_f64(),
+            stops.during(&time).as_secs_f64(),
+            waits.longest_without_stops.as_secs_f64() * 1e3,
         );
     }
     Ok(())

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use prost::Message as _;
 use quorate_proto::etcdserverpb as pb;
 
+use super::stops::Stops;
 use crate::cores::go_first;
 use crate::http2::{Connection, What};
 
@@ -33,6 +34,8 @@ pub(super) struct Put {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Waits {
     pub(super) longest: Duration,
+    /// The same, if the time does not count in which the machine stood still.
+    pub(super) longest_without_stops: Duration,
     /// How many waited for more than 20 ms.
     pub(super) long: usize,
     /// How many were not even taken.
@@ -43,9 +46,10 @@ pub(super) struct Waits {
 
 impl Waits {
     /// Of puts that were under way in this time.
-    pub(super) fn during(puts: &[Put], time: &Range<Instant>) -> Self {
+    pub(super) fn during(puts: &[Put], time: &Range<Instant>, stops: &Stops) -> Self {
         let mut waits = Self {
             longest: Duration::ZERO,
+            longest_without_stops: Duration::ZERO,
             long: 0,
             refused: 0,
             client_late: Duration::ZERO,
@@ -56,6 +60,8 @@ impl Waits {
             }
             let took = put.answered - put.due;
             waits.longest = waits.longest.max(took);
+            let running = took - stops.during(&(put.due..put.answered));
+            waits.longest_without_stops = waits.longest_without_stops.max(running);
             waits.long += usize::from(took > LONG);
             waits.refused += usize::from(put.is_refused);
             waits.client_late = waits.client_late.max(put.sent - put.due);
@@ -155,10 +161,12 @@ mod tests {
         ];
         let waits = Waits {
             longest: Duration::from_millis(61),
+            longest_without_stops: Duration::from_millis(30),
             long: 2,
             refused: 1,
             client_late: Duration::from_millis(3),
         };
-        assert_eq!(Waits::during(&puts, &(at(100)..at(200))), waits);
+        let stops = Stops(vec![at(150)..at(160), at(210)..at(300)]);
+        assert_eq!(Waits::during(&puts, &(at(100)..at(200)), &stops), waits);
     }
 }
