@@ -28,7 +28,7 @@ pub trait Disk {
     fn make_directory(&mut self, directory: &str) -> Result<(), DiskError>;
 
     /// Makes an empty-looking file of `length` zero bytes whose space is allocated, so that writing inside it
-    /// cannot run out of space. Replaces what had the name.
+    /// cannot run out of space, where the file system can promise that. Replaces what had the name.
     fn create(&mut self, path: &str, length: u64) -> Result<Self::File, DiskError>;
 
     /// Opens a file for reading and writing.

@@ -7,7 +7,7 @@
 //!
 //! Servers and clients share the machine; only the thread of the puts goes before all others. A put waits for a sync of
 //! the log at least: the longest sync is shown beside it, and without syncs what is left are the server's own delays.
-//! So is how long the whole machine stood still, and the longest wait without that.
+//! The last columns show how long the whole machine stood still, and the longest wait without that.
 
 mod loads;
 mod puts;

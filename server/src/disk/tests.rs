@@ -32,8 +32,12 @@ fn a_new_file_is_private_allocated_and_zero() {
         (metadata.len(), metadata.mode() & 0o777),
         (1_000_000, 0o600)
     );
-    assert!(
+    let mut stat = std::process::Command::new("stat");
+    let system = stat.args(["-f", "-c", "%T"]).arg(disk.root()).output();
+    let is_hole = system.unwrap().stdout == b"btrfs\n" && file.placement == Placement::CopyOnWrite;
+    assert_eq!(
         metadata.blocks() * 512 >= 1_000_000,
+        !is_hole,
         "{} blocks",
         metadata.blocks()
     );

@@ -7,6 +7,9 @@ use std::ffi::{c_int, c_void};
 
 use crate::log::lines;
 
+/// After so long the process ends without the line.
+const PATIENCE_SECONDS: u32 = 5;
+
 /// From now on.
 pub(crate) fn report_at_fault() {
     let handler: extern "C" fn(c_int, *mut libc::siginfo_t, *mut c_void) = on_bus_error;
@@ -19,12 +22,15 @@ pub(crate) fn report_at_fault() {
     }
 }
 
-/// A fault of a map interrupts only the code that reads it, never the allocator, so that this may do what a panic does. Any
-/// other `SIGBUS` may interrupt anything, and does what it would have done.
+/// A fault of a data file interrupts only the code that reads it, so that this may do what a panic does. Any other kind of
+/// `SIGBUS` may interrupt anything, and does what it would have done.
 extern "C" fn on_bus_error(signal: c_int, about: *mut libc::siginfo_t, _: *mut c_void) {
     // SAFETY: The system passes a valid `siginfo_t`, which has an address with this code.
     let address = unsafe { ((*about).si_code == libc::BUS_ADRERR).then(|| (*about).si_addr()) };
     if let Some(address) = address {
+        // The program's own file is a map, too: its fault may come while the log is locked.
+        // SAFETY: It takes a number only.
+        unsafe { libc::alarm(PATIENCE_SECONDS) };
         let maps = std::fs::read("/proc/self/maps").unwrap_or_default();
         let maps = String::from_utf8_lossy(&maps);
         let file = file_at(&maps, address.addr()).unwrap_or("a mapped file");

@@ -86,7 +86,7 @@ impl Socket {
                 Err(error) => outgoing.fail(error.kind()),
             }
         }
-        if outgoing.waiting.is_empty() && outgoing.waiting.try_reclaim(BUFFER_KEPT_MAX + 1) {
+        if outgoing.waiting.capacity() > BUFFER_KEPT_MAX {
             outgoing.waiting = BytesMut::new();
         }
     }
@@ -305,11 +305,6 @@ impl Coalesced {
             outgoing.blocked = Some(context.waker().clone());
             assert!(outgoing.scheduled, "what waits has a writer");
             return Poll::Pending;
-        }
-        let waiting = &mut outgoing.waiting;
-        if waiting.len() > BUFFER_KEPT_MAX / 2 && waiting.capacity() <= BUFFER_KEPT_MAX {
-            // At once, instead of copying all of it each time that it doubles.
-            waiting.reserve(WAITING_BYTES_MAX);
         }
         let mut appended = 0;
         for slice in slices {

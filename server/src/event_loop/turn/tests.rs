@@ -25,14 +25,16 @@ impl Diary {
 
 #[tokio::test]
 async fn a_connection_with_always_more_to_say_lets_the_others_go_first() {
-    let event_loop = event_loop();
-    let diary = Diary::default();
+    let (event_loop, diary) = (event_loop(), Diary::default());
+    let (arrive, mut arrivals) = tokio::sync::mpsc::unbounded_channel();
     let greedy = tokio::spawn({
         let (diary, mut turns) = (diary.clone(), 0);
         let here = event_loop.clone();
         let greedy = poll_fn(move |context| {
             while !is_over(&here, context) {}
             diary.write("greedy");
+            // After it has asked for its own next turn.
+            arrive.send(()).expect("the other one listens");
             turns += 1;
             if turns == 3 {
                 return Poll::Ready(());
@@ -44,18 +46,14 @@ async fn a_connection_with_always_more_to_say_lets_the_others_go_first() {
     let other = tokio::spawn({
         let diary = diary.clone();
         async move {
-            for _ in 0..3 {
+            while arrivals.recv().await.is_some() {
                 diary.write("other");
-                pass().await;
             }
         }
     });
     greedy.await.expect("it ends");
     other.await.expect("it ends");
-    let entries = diary.read();
-    let mut later = entries.iter().skip_while(|it| **it == "other");
-    assert!(later.by_ref().any(|it| *it == "other"), "{entries:?}");
-    assert!(later.any(|it| *it == "greedy"), "{entries:?}");
+    assert_eq!(diary.read(), ["greedy", "other"].repeat(3));
 }
 
 #[tokio::test]
