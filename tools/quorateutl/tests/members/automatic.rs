@@ -119,7 +119,7 @@ fn restore(place: &Space, member: &Member, more: &[&str]) -> String {
     printed(Path::new("."), &arguments)
 }
 
-/// All objects of a place whose names begin so.
+/// All objects of a place whose names begin so. One that is still written is none.
 fn objects(place: &Space, prefix: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
     let mut pending = vec![place.folder.clone()];
@@ -130,7 +130,7 @@ fn objects(place: &Space, prefix: &str) -> Vec<PathBuf> {
             let name = path.file_name().and_then(|name| name.to_str());
             if path.is_dir() {
                 pending.push(path);
-            } else if name.is_some_and(|name| name.starts_with(prefix)) {
+            } else if name.is_some_and(|it| it.starts_with(prefix) && !it.ends_with(".part")) {
                 found.push(path);
             }
         }
