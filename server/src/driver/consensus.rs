@@ -21,6 +21,7 @@ use quorate_core::types::Time;
 use tracing::{error, info, warn};
 
 use super::checkpointer;
+use super::gathering::Gathering;
 use super::peers::Peers;
 use super::tickets::slot_of;
 use crate::clock::{Clock, since_first_asked};
@@ -58,6 +59,7 @@ pub(crate) struct Consensus {
     clock: Clock,
     state: Arc<ServerState>,
     exits: Exits,
+    gathering: Gathering,
     /// Answers of this batch by slot, each list reused.
     replies: Vec<Vec<Reply>>,
     /// Work of this batch for the log writer.
@@ -80,7 +82,8 @@ impl Worker for Consensus {
     }
 
     fn deadline(&self) -> Option<Instant> {
-        self.clock.instant(self.node.deadline())
+        let deadline = self.node.deadline().min(self.gathering.deadline());
+        self.clock.instant(deadline)
     }
 
     fn is_short(&self, inputs: &[Input]) -> bool {
@@ -89,20 +92,19 @@ impl Worker for Consensus {
     }
 
     fn work(&mut self, inputs: &mut Vec<Input>) {
-        let (deadline, now) = (self.node.deadline(), self.clock.now());
+        let now = self.clock.now();
         let work = &self.state.metrics.work;
         work.consensus_batch.observe_units(inputs.len() as u64);
-        self.handle(now, deadline, inputs);
-        let mut outputs = std::mem::take(&mut self.outputs);
-        self.node.flush(&mut outputs);
-        self.take_up_tokens(&mut outputs);
-        self.publish();
-        self.measure();
-        for output in outputs.drain(..) {
-            self.route(output);
+        let is_woken = inputs.is_empty() || self.node.deadline() <= now;
+        self.gather(now, inputs);
+        if is_woken || !inputs.is_empty() {
+            self.step(now, is_woken, inputs);
         }
-        self.outputs = outputs;
-        self.hand_over();
+        // Those that were answered now need not be waited for.
+        self.gather(now, inputs);
+        if !inputs.is_empty() {
+            self.step(now, false, inputs);
+        }
     }
 
     fn end(self) {
@@ -126,6 +128,7 @@ impl Consensus {
             clock,
             state,
             exits,
+            gathering: Gathering::new(),
             replies,
             log_work: Vec::new(),
             outputs: Vec::new(),
@@ -134,14 +137,34 @@ impl Consensus {
         }
     }
 
-    fn handle(&mut self, now: Time, deadline: Time, inputs: &mut Vec<Input>) {
+    fn gather(&mut self, now: Time, inputs: &mut Vec<Input>) {
+        // A single member has no rounds, and its log gathers by itself.
+        let under_way = match self.published.members.len() {
+            1 => 0,
+            _ => self.published.proposals_pending,
+        };
+        self.gathering.sift(now, under_way, inputs);
+    }
+
+    /// Gives the node a batch, and passes on what comes of it.
+    fn step(&mut self, now: Time, is_woken: bool, inputs: &mut Vec<Input>) {
         // First the timer: inputs without end must not keep it from running.
-        if inputs.is_empty() || deadline <= now {
+        if is_woken {
             self.node.handle(now, Input::Wake);
         }
         for input in inputs.drain(..) {
             self.node.handle(now, input);
         }
+        let mut outputs = std::mem::take(&mut self.outputs);
+        self.node.flush(&mut outputs);
+        self.take_up_tokens(&mut outputs);
+        self.publish();
+        self.measure();
+        for output in outputs.drain(..) {
+            self.route(output);
+        }
+        self.outputs = outputs;
+        self.hand_over();
     }
 
     /// A client that sees in the status that a login is applied must find its token.

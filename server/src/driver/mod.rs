@@ -3,6 +3,7 @@
 
 pub(crate) mod checkpointer;
 pub(crate) mod consensus;
+mod gathering;
 pub(crate) mod log_writer;
 pub(crate) mod packing;
 pub(crate) mod peers;
