@@ -136,9 +136,13 @@ impl Node {
 
 /// How etcd calls a request in its metrics; one of a kind that it never applies is `unknown`.
 pub(super) fn operation(request: &pb::InternalRaftRequest) -> &'static str {
+    // Nearly all are, and the other fields lie far apart.
+    match (&request.put, &request.txn) {
+        (Some(_), _) => return "Put",
+        (_, Some(_)) => return "Txn",
+        _ => {}
+    }
     let kinds = [
-        (request.put.is_some(), "Put"),
-        (request.txn.is_some(), "Txn"),
         (request.delete_range.is_some(), "DeleteRange"),
         (request.lease_grant.is_some(), "LeaseGrant"),
         (request.lease_revoke.is_some(), "LeaseRevoke"),

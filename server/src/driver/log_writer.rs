@@ -71,16 +71,15 @@ impl<D: SharedDisk> Writer<D> {
     ) -> Self {
         replica.set_stopwatch(since_first_asked);
         replica.purge_aside();
-        let mut writer = Self {
+        // The next segment is ordered after the first batch: until then the processor is for the replay.
+        Self {
             replica,
             inbox,
             state,
             segments: Segments::start(disk),
             copies,
             answers: Vec::new(),
-        };
-        writer.order_segment();
-        writer
+        }
     }
 
     fn carry_out(&mut self, batch: &mut Vec<Work>) -> Result<(), WalError> {
