@@ -34,6 +34,12 @@ pub trait Disk {
     /// Opens a file for reading and writing.
     fn open(&mut self, path: &str) -> Result<Self::File, DiskError>;
 
+    /// The content of a file that is written no more, though another handle may have it open. It stays what it is when the
+    /// file is replaced or removed.
+    fn map(&mut self, path: &str) -> Result<Content, DiskError> {
+        self.open(path)?.content()
+    }
+
     /// Gives `from` the name `to`, atomically replacing what had it.
     fn rename(&mut self, from: &str, to: &str) -> Result<(), DiskError>;
 

@@ -10,6 +10,7 @@
 //!   member/wal/*.wal    OFD lock by each open file   excludes etcd, which fails on this lock
 //! ```
 
+mod lasting;
 mod shrinking;
 pub(crate) mod unreadable;
 mod zeros;
@@ -248,6 +249,12 @@ impl Disk for MmapDisk {
         self.activity.note();
         file.lock()?;
         Ok(file)
+    }
+
+    fn map(&mut self, path: &str) -> Result<Content, DiskError> {
+        // Without the lock of a segment, which the log has.
+        let mapped = open_to_lock(&self.full(path)).and_then(lasting::map);
+        mapped.map_err(|error| failed("map", path, &error))
     }
 
     fn rename(&mut self, from: &str, to: &str) -> Result<(), DiskError> {

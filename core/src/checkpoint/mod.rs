@@ -30,8 +30,8 @@ pub use install::{Arrival, Install, SettleError, is_settled, remove_arrived, set
 pub(crate) use job::write_checkpoint;
 pub use job::{CheckpointDone, CheckpointError, DATABASE, DIRECTORY, Job};
 pub use json::to_go_json;
-pub(crate) use schema::row;
 pub use schema::{AuthContents, Contents, Downgrade, MemberRecord, Rows};
+pub(crate) use schema::{Lookup, row};
 pub use stream::{Outline, SharedJob};
 pub use version::STORAGE_VERSION;
 

@@ -12,6 +12,7 @@
 //!         bases    for each packed row                             shared among the versions of a key
 //! ```
 
+pub(super) mod dense;
 pub(super) mod held;
 pub(super) mod repack;
 mod rot;
@@ -21,9 +22,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use self::dense::Waiting;
 use super::compression::{Base, Dictionary};
 use super::packed::{self, Stored};
 use super::record::{self, Fields};
+use crate::types::Index;
 
 /// A chunk is sealed when the next record would make it longer.
 const CHUNK_BYTES: usize = if cfg!(test) { 2 << 10 } else { 256 << 10 };
@@ -130,6 +133,10 @@ struct Chunk {
     /// The main revision of the first row.
     main_base: i64,
     main_max: i64,
+    /// The entries of the log that put its first row and its last; 0 if the rows came another way.
+    entries: (Index, Index),
+    /// Whether it has long values that do not compress, here or in a file.
+    is_dense: bool,
 }
 
 impl Chunk {
@@ -181,6 +188,10 @@ pub(super) struct Arena {
     unpacked_bytes: usize,
     /// Sealed chunks that borrow values, likewise. They take next to no memory, so that no writer waits for them.
     borrowing: VecDeque<usize>,
+    /// Chunks with values in memory that a file could lend.
+    waiting: Waiting,
+    /// The entry of the log that new rows come from; 0 if they do not.
+    pub(super) entry: Index,
     /// What new bases are compressed with.
     pub(super) dictionary: Option<Arc<Dictionary>>,
     /// Whether any record was ever packed.
@@ -196,7 +207,7 @@ impl Arena {
         len_max: usize,
         write: impl FnOnce(&mut Vec<u8>),
     ) -> Location {
-        let number = self.chunk_for(lane, len_max, row.main);
+        let (number, entry) = (self.chunk_for(lane, len_max, row.main), self.entry_of(lane));
         let chunk = self.chunks[number]
             .as_mut()
             .expect("the chunk being filled is there");
@@ -209,7 +220,7 @@ impl Arena {
             bytes.len() - offset <= len_max,
             "a record outgrew its chunk"
         );
-        push_header(chunk, number, row, offset)
+        push_header(chunk, number, row, entry, offset)
     }
 
     /// Adds a row whose record is made. A long one gets a chunk of its own, and is not copied.
@@ -221,15 +232,17 @@ impl Arena {
         let is_lone = len >= LONE_RECORD_BYTES;
         let location = if is_lone {
             let number = self.place(Chunk::new(Data::Sealed(bytes), row.main));
+            let entry = self.entry_of(lane);
             let chunk = self.chunks[number].as_mut().expect("just placed");
             chunk.headers.reserve_exact(1);
-            push_header(chunk, number, row, 0)
+            push_header(chunk, number, row, entry, 0)
         } else {
             self.append(lane, row, len, |out| out.extend_from_slice(&bytes))
         };
         if base.is_some() {
             self.has_packed = true;
             let chunk = self.chunk_mut(location);
+            chunk.is_dense |= base.as_ref().is_some_and(|base| base.is_lent());
             chunk.bases.resize(location.slot(), None);
             chunk.bases.push(base);
             chunk.borrowed_bytes += borrowed_bytes;
@@ -238,6 +251,13 @@ impl Arena {
             self.on_sealed(location.chunk());
         }
         location
+    }
+
+    fn entry_of(&self, lane: Lane) -> Index {
+        match lane {
+            Lane::New => self.entry,
+            Lane::Survivors => Index(0),
+        }
     }
 
     fn on_sealed(&mut self, number: usize) {
@@ -385,8 +405,7 @@ impl Arena {
         }
         chunk.rows -= 1;
         if chunk.rows == 0 && !self.filling.contains(&Some(number)) {
-            self.chunks[number] = None;
-            self.gone.push(number);
+            self.forget(number);
         }
     }
 
@@ -438,11 +457,16 @@ impl Arena {
         chunk.seal();
         self.filled_rows[lane as usize] = chunk.headers.len();
         if chunk.rows == 0 {
-            self.chunks[number] = None;
-            self.gone.push(number);
+            self.forget(number);
         } else {
             self.on_sealed(number);
         }
+    }
+
+    fn forget(&mut self, number: usize) {
+        let chunk = self.chunks[number].take().expect("a chunk goes once");
+        self.waiting.remove(chunk.entries.1, number);
+        self.gone.push(number);
     }
 
     fn place(&mut self, chunk: Chunk) -> usize {
@@ -496,6 +520,8 @@ impl Chunk {
             kept_bytes: 0,
             main_base,
             main_max: i64::MIN,
+            entries: Default::default(),
+            is_dense: false,
         }
     }
 
@@ -512,12 +538,22 @@ impl Chunk {
     }
 }
 
-fn push_header(chunk: &mut Chunk, number: usize, row: NewRow, offset: usize) -> Location {
+fn push_header(
+    chunk: &mut Chunk,
+    number: usize,
+    row: NewRow,
+    entry: Index,
+    offset: usize,
+) -> Location {
     let sub = u32::try_from(row.sub).expect("a transaction has less than 2^31 changes");
     assert!(sub & KEPT == 0, "a transaction has less than 2^31 changes");
     let offset = u32::try_from(offset).expect("records begin in the first 256 KiB");
     let main = chunk.relative(row.main).expect("the chunk has room for it");
     let location = Location::new(number, chunk.headers.len(), row.tombstone);
+    if chunk.headers.is_empty() {
+        chunk.entries.0 = entry;
+    }
+    chunk.entries.1 = entry;
     chunk.headers.push(Header {
         previous: row.previous,
         main,

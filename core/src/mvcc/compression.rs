@@ -51,7 +51,7 @@ pub(super) enum Base {
         value_len: usize,
         decoder: Option<Arc<DDict<'static>>>,
     },
-    /// Still in its file. No difference leads to such a one.
+    /// In a file. No difference leads to such a one.
     Borrowed { value: Bytes, source: Arc<Source> },
 }
 
@@ -81,6 +81,16 @@ impl Base {
 
     pub(super) fn is_borrowed(&self) -> bool {
         self.source().is_some()
+    }
+
+    /// Whether it is borrowed because it does not compress.
+    pub(super) fn is_lent(&self) -> bool {
+        self.source().is_some_and(|source| source.is_lent)
+    }
+
+    /// Whether it is borrowed until a packer comes to it.
+    pub(super) fn awaits_packing(&self) -> bool {
+        self.source().is_some_and(|source| !source.is_lent)
     }
 
     /// Appends the value; `out` has room for it.

@@ -44,6 +44,16 @@ impl Stored {
         Some(Self::around(plain.head, value, plain.tail, source))
     }
 
+    /// The same of a record in memory, whose value is to be read from there; `None` if that holds another one.
+    pub(super) fn borrowing_equal(
+        encoded: &[u8],
+        value: Bytes,
+        source: &Arc<Source>,
+    ) -> Option<Self> {
+        let plain = Plain::of(encoded).filter(|plain| plain.value == value)?;
+        Some(Self::around(plain.head, value, plain.tail, source))
+    }
+
     /// The same of a put, whose value is not empty.
     pub(super) fn borrowing_put(
         key: &[u8],

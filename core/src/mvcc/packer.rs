@@ -4,6 +4,7 @@
 //! far that has come, only the memory that it takes. Any number of packers may work at once. Where they fall too far behind,
 //! whoever adds rows packs, too ([`catch_up`]). The newest chunks are left as they are, since watches and updates read their
 //! rows right away. Values that are borrowed from files come first: later versions are to be differences from them.
+//! What does not compress is noted for [`super::loans`].
 //!
 //! ```text
 //! take a full chunk, in order of age │ compress, open, compare │ put it back, if the old one is still there
@@ -13,7 +14,7 @@
 use std::sync::Arc;
 
 use super::arena::Arena;
-use super::arena::repack::{Form, Next, Repacked, Unpacked};
+use super::arena::repack::{Form, Next, Outcome, Repacked, Unpacked};
 use super::compression::{Base, Dictionary};
 use super::packed::{self, Encoder};
 use super::record;
@@ -41,6 +42,8 @@ struct Choice {
     gain_wanted: bool,
     /// Bytes of long values from one dictionary to the next at least; that grows with their number.
     learn_bytes: usize,
+    /// Whether about half of the records count as such that do not compress.
+    is_picky: bool,
 }
 
 /// What pays.
@@ -49,6 +52,7 @@ const USUAL: Choice = Choice {
     value_bytes_min: VALUE_BYTES_MIN,
     gain_wanted: true,
     learn_bytes: if cfg!(test) { 1 << 10 } else { 2 << 20 },
+    is_picky: false,
 };
 /// All that can be done, for tests.
 const EAGER: Choice = Choice {
@@ -56,6 +60,7 @@ const EAGER: Choice = Choice {
     value_bytes_min: 1,
     gain_wanted: false,
     learn_bytes: 1 << 10,
+    is_picky: false,
 };
 
 /// Packs the rows of a store; see [`super::View::packer`].
@@ -82,6 +87,14 @@ impl Packer {
         Self { worker, ..self }
     }
 
+    /// As [`Self::eager`], but it takes about half of the rows for such that do not compress: so that files lend values in
+    /// a test, whatever they hold.
+    pub fn picky(self) -> Self {
+        let is_picky = true;
+        let worker = Worker::new(Choice { is_picky, ..EAGER });
+        Self { worker, ..self }
+    }
+
     /// Packs the next chunk: under a millisecond, but now and then a tenth of a second, to learn what values have in common.
     /// Returns whether there may be more to do.
     pub fn step(&mut self) -> bool {
@@ -101,9 +114,9 @@ impl Packer {
             chunk.dictionary = Some(Arc::new(trained));
             self.shared.write_at_leisure().arena.dictionary = chunk.dictionary.clone();
         }
-        if let Some(repacked) = self.worker.pack(&chunk) {
+        if let Some(outcome) = self.worker.pack(&chunk) {
             let mut state = self.shared.write_at_leisure();
-            state.arena.repack(&chunk, repacked);
+            state.arena.repack(&chunk, outcome);
         }
         true
     }
@@ -127,8 +140,8 @@ pub(super) fn catch_up(shared: &Shared) {
             Next::Nothing => return,
             Next::Skipped => {}
             Next::Chunk(chunk) => {
-                if let Some(repacked) = worker.pack(&chunk) {
-                    shared.write().arena.repack(&chunk, repacked);
+                if let Some(outcome) = worker.pack(&chunk) {
+                    shared.write().arena.repack(&chunk, outcome);
                 }
             }
         }
@@ -180,10 +193,10 @@ impl Worker {
         trainer.train(present, self.choice.gain_wanted)
     }
 
-    /// The records of a chunk, packed; `None` if none of them became so.
-    fn pack(&mut self, chunk: &Unpacked) -> Option<Repacked> {
+    /// The records of a chunk, packed; `None` if they are too long for one.
+    fn pack(&mut self, chunk: &Unpacked) -> Option<Outcome> {
         let mut repacked = Repacked::default();
-        let mut has_changed = false;
+        let (mut has_changed, mut dense_bytes) = (false, 0);
         let dictionary = chunk.dictionary.as_deref();
         for (record, form) in chunk.records() {
             let start = repacked.bytes.len();
@@ -206,11 +219,16 @@ impl Worker {
                     self.pack_record(&record, earlier, dictionary, &mut repacked.bytes)
                 }
             };
+            let len = repacked.bytes.len() - start;
+            if base.is_none() && len >= self.choice.value_bytes_min {
+                dense_bytes += len;
+            }
             repacked.note(start, base)?;
         }
-        // Allocators do not take back the rest of a list that has doubled too far.
-        repacked.bytes = repacked.bytes.as_slice().to_vec();
-        has_changed.then_some(repacked)
+        Some(Outcome {
+            repacked: has_changed.then(|| repacked.fitted()),
+            dense_bytes,
+        })
     }
 
     /// The record with its value out of the file.
@@ -235,7 +253,8 @@ impl Worker {
         dictionary: Option<&Dictionary>,
         out: &mut Vec<u8>,
     ) -> Option<Arc<Base>> {
-        if record.len() >= self.choice.value_bytes_min {
+        let is_refused = self.choice.is_picky && crc32c::crc32c(record).is_multiple_of(2);
+        if record.len() >= self.choice.value_bytes_min && !is_refused {
             if let Some(trainer) = &mut self.trainer {
                 trainer.see(&record[record::fields(record).value]);
             }

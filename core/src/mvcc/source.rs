@@ -1,7 +1,8 @@
 //! Files that long values are borrowed from.
 //!
 //! A start does not copy long values out of the mapped image and log: it notes where they are. They are read from there
-//! until a [`super::Packer`] has taken them into memory, and keep the map of their file for as long.
+//! until a [`super::Packer`] has taken them into memory. Those that do not compress are then lent for good
+//! ([`super::loans`]). Either kind keeps the map of its file.
 
 use std::sync::Arc;
 
@@ -11,18 +12,33 @@ use crate::disk::Content;
 #[derive(Debug)]
 pub(crate) struct Source {
     /// For the operator, should a value be found damaged.
-    pub(super) name: &'static str,
+    pub(super) name: String,
     content: Option<Content>,
+    /// Whether a packer has had its values, and gained nothing.
+    pub(super) is_lent: bool,
 }
 
 impl Source {
-    /// With the content if its memory is to be given back while it is read.
-    pub(crate) fn new(name: &'static str, content: Option<Content>) -> Arc<Self> {
-        Arc::new(Self { name, content })
+    /// One whose values are still to be packed; with the content if its memory is to be given back while it is read.
+    pub(crate) fn new(name: &str, content: Option<Content>) -> Arc<Self> {
+        Arc::new(Self {
+            name: name.to_owned(),
+            content,
+            is_lent: false,
+        })
+    }
+
+    /// One whose values stay there.
+    pub(crate) fn lent(name: &str, content: Content) -> Arc<Self> {
+        Arc::new(Self {
+            name: name.to_owned(),
+            content: Some(content),
+            is_lent: true,
+        })
     }
 
     /// Gives back the memory of what was read.
-    pub(super) fn release(&self) {
+    pub(crate) fn release(&self) {
         if let Some(mut content) = self.content.clone() {
             content.release();
         }

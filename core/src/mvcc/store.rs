@@ -18,7 +18,7 @@ use super::state::{KeyRange, Shared, State};
 use super::view::View;
 use super::{compare, packer, record};
 use crate::error::RequestError;
-use crate::types::{LeaseId, Revision};
+use crate::types::{Index, LeaseId, Revision};
 
 /// What an empty database image takes.
 const IMAGE_BYTES_MIN: u64 = 20 << 10;
@@ -35,6 +35,8 @@ pub struct Store {
     is_behind: bool,
     /// Where the values of puts lie, while that is a file.
     source: Option<Arc<Source>>,
+    /// The entry of the log that is being applied.
+    entry: Index,
     /// How it was used; what another store did before it took this one's place is not counted.
     pub(super) counts: Counts,
 }
@@ -54,6 +56,7 @@ impl Store {
             is_held: false,
             is_behind: false,
             source: None,
+            entry: Index(0),
             counts: Counts::default(),
         }
     }
@@ -105,6 +108,11 @@ impl Store {
         self.source = source;
     }
 
+    /// What is put from now on is in this entry of the log.
+    pub(crate) fn begin_entry(&mut self, entry: Index) {
+        self.entry = entry;
+    }
+
     /// Begins a transaction.
     pub fn begin(&mut self) -> WriteTxn<'_> {
         if std::mem::take(&mut self.is_behind) {
@@ -120,6 +128,7 @@ impl Store {
             counts: &mut self.counts,
             is_behind: &mut self.is_behind,
             source: self.source.as_ref(),
+            entry: self.entry,
         }
     }
 
@@ -174,6 +183,7 @@ pub struct WriteTxn<'a> {
     counts: &'a mut Counts,
     is_behind: &'a mut bool,
     source: Option<&'a Arc<Source>>,
+    entry: Index,
 }
 
 impl<'a> WriteTxn<'a> {
@@ -285,7 +295,11 @@ impl<'a> WriteTxn<'a> {
     }
 
     fn state(&mut self) -> &mut State {
-        self.guard.get_or_insert_with(|| self.shared.write())
+        self.guard.get_or_insert_with(|| {
+            let mut state = self.shared.write();
+            state.arena.entry = self.entry;
+            state
+        })
     }
 
     fn take_revision(&mut self) -> (i64, i64) {

@@ -9,8 +9,9 @@ use quorate_proto::mvccpb::KeyValue;
 use super::arena::held::Held;
 use super::hurry::Hurry;
 use super::listing::Listing;
+use super::loans::Loans;
 use super::packed::Stored;
-use super::packer::Packer;
+use super::packer::{Packer, VALUE_BYTES_MIN};
 use super::range::{self, Count};
 use super::state::{KeyRange, Shared, State};
 use super::{HashKv, Row, compare, hash};
@@ -181,6 +182,14 @@ impl View {
     /// What packs the rows of this store.
     pub fn packer(&self) -> Packer {
         Packer::new(Arc::clone(&self.shared))
+    }
+
+    /// Its values that files could lend.
+    pub(crate) fn loans(&self) -> Loans {
+        Loans {
+            shared: Arc::clone(&self.shared),
+            value_bytes_min: VALUE_BYTES_MIN,
+        }
     }
 
     /// For simulations: flips a bit of one value that is borrowed from the image or the log, whichever has a file at this

@@ -35,6 +35,7 @@ impl Node {
             );
             self.state.index = Index(entry.index);
             self.state.term = Term(entry.term);
+            self.state.store.begin_entry(self.state.index);
             self.checkpoints.bytes_since += entry.data.len() as u64 + 64;
             if let Err(error) = self.apply_entry(&entry) {
                 return self.stop(error.to_string());

@@ -17,6 +17,7 @@
 //! error. What is written and when a checkpoint is due is decided by the node.
 
 mod images;
+mod lender;
 mod open;
 #[cfg(test)]
 mod tests;
@@ -26,6 +27,7 @@ use std::time::Duration;
 use quorate_proto::raftpb::Entry;
 
 pub use images::{image_to_send, read_arrived, write_checkpoint};
+pub use lender::Lender;
 pub use open::{Found, OpenError, Opened, ReadAhead, Vacant, open, prepare, read_ahead};
 
 use crate::boundary::{Input, Write};

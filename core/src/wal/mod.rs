@@ -29,6 +29,7 @@
 //! it for written, so a restarted process would read it, promise it, and lose it with the power. Recovery therefore
 //! writes everything behind the last seed again before it hands anything out.
 
+mod closed;
 mod error;
 mod frame;
 mod log;
@@ -44,6 +45,7 @@ mod skip;
 pub(crate) mod tests;
 mod write;
 
+pub(crate) use closed::{Closed, closed, entries_in};
 pub use error::{Damage, WalError};
 pub use recover::{Recovered, Repair, exists, recover};
 pub use skip::skip_entry;

@@ -505,3 +505,30 @@ proptest::proptest! {
         }
     }
 }
+
+#[test]
+fn a_segment_that_the_log_has_open_can_be_mapped_and_outlasts_its_name() {
+    let (_directory, mut disk) = disk();
+    let mut file = disk.create("0.wal", 4).unwrap();
+    file.write_at(0, b"data").unwrap();
+    assert_eq!(disk.open("0.wal").unwrap_err().kind, DiskErrorKind::Locked);
+    let mut content = disk.map("0.wal").unwrap();
+    drop(file);
+    disk.remove("0.wal").unwrap();
+    content.release();
+    assert_eq!(content.bytes(), &b"data"[..]);
+    assert_eq!(disk.map("0.wal").unwrap_err().kind, DiskErrorKind::NotFound);
+}
+
+#[test]
+fn a_replaced_image_stays_whole_for_its_last_value() {
+    let (_directory, mut disk) = disk();
+    disk.make_directory("member/snap").unwrap();
+    let path = disk.root().join(DATABASE);
+    std::fs::write(&path, [1; 100_000]).unwrap();
+    let value = disk.map(DATABASE).unwrap().bytes().slice(99_000..);
+    let other = open_to_lock(&path).unwrap();
+    disk.remove(DATABASE).unwrap();
+    shrinking::shrink(&other);
+    assert_eq!(value, [1; 1_000][..]);
+}

@@ -132,6 +132,10 @@ impl<D: Disk> Disk for Stepwise<D> {
         Ok(self.file(path, file))
     }
 
+    fn map(&mut self, path: &str) -> Result<Content, DiskError> {
+        self.disk.map(path)
+    }
+
     fn rename(&mut self, from: &str, to: &str) -> Result<(), DiskError> {
         self.disk.rename(from, to)
     }

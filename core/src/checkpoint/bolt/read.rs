@@ -203,7 +203,34 @@ impl Bucket {
         self.items_noting(None)
     }
 
-    /// The same, noting each page that is entered.
+    /// The value under a key, found without a look at other leaves.
+    pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ImageError> {
+        let mut items = self.items()?;
+        loop {
+            let page = &items.stack.last().expect("a page was entered").page;
+            // The last element that is not above the key, or else the first.
+            let (mut low, mut high) = (0, page.count);
+            while high - low > 1 {
+                let middle = low.midpoint(high);
+                let found = match page.kind {
+                    Kind::Leaf => page.item(middle)?.key,
+                    Kind::Branch => page.child(middle)?.0,
+                };
+                *if found <= key { &mut low } else { &mut high } = middle;
+            }
+            match page.kind {
+                Kind::Branch => items.descend(low)?,
+                Kind::Leaf if page.count == 0 => return Ok(None),
+                Kind::Leaf => {
+                    let item = page.item(low)?;
+                    let is_it = item.key == key && item.flags != ITEM_BUCKET;
+                    return Ok(is_it.then_some(item.value));
+                }
+            }
+        }
+    }
+
+    /// Its items, noting each page that is entered.
     pub(super) fn items_noting(&self, visited: Option<PageSet>) -> Result<Items, ImageError> {
         let mut items = Items {
             image: self.image.clone(),

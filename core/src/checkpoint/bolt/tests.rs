@@ -444,3 +444,19 @@ proptest! {
         prop_assert!(read(&bytes).is_err());
     }
 }
+
+#[test]
+fn a_single_key_is_found_in_a_tree_of_any_depth() {
+    for count in [0, 1, 2, 40, 3_000_u32] {
+        let key = |number: u32| [&number.to_be_bytes()[..], &[7; 200]].concat();
+        let pairs = (0..count).map(|number| (key(2 * number + 1), number.to_be_bytes().to_vec()));
+        let pairs: Pairs = pairs.collect();
+        let (bytes, _) = write(&Buckets::from([(b"key".to_vec(), pairs.clone())]));
+        let image = Image::open(bytes.into()).unwrap();
+        let bucket = image.bucket(b"key").unwrap().unwrap();
+        for key in (0..=2 * count).map(key) {
+            let found = bucket.get(&key).unwrap();
+            assert_eq!(found.as_deref(), pairs.get(&key).map(Vec::as_slice));
+        }
+    }
+}

@@ -139,7 +139,7 @@ fn row_key(row: &Row) -> ([u8; 18], usize) {
     (key, if row.tombstone { 18 } else { 17 })
 }
 
-fn revision_bytes(main: i64, sub: i64) -> [u8; 17] {
+pub(super) fn revision_bytes(main: i64, sub: i64) -> [u8; 17] {
     let mut bytes = [REVISION_SEPARATOR; 17];
     bytes[..8].copy_from_slice(&main.to_be_bytes());
     bytes[9..].copy_from_slice(&sub.to_be_bytes());

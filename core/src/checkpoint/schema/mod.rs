@@ -21,6 +21,7 @@
 
 mod decode;
 mod encode;
+mod lookup;
 
 use quorate_proto::authpb::{Role, User};
 use quorate_proto::etcdserverpb::AlarmMember;
@@ -32,6 +33,7 @@ pub use decode::Rows;
 pub(super) use decode::read;
 pub(crate) use decode::row;
 pub(super) use encode::write;
+pub(crate) use lookup::Lookup;
 
 use super::json::{null_is_empty, to_go_json};
 use crate::types::{Index, MemberId, Revision, Term};

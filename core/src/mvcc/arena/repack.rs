@@ -26,6 +26,7 @@ pub(in crate::mvcc) struct Unpacked {
 pub(in crate::mvcc) enum Form {
     /// Garbage.
     Removed,
+    /// Its value is compressed, or lent.
     Packed(Arc<Base>),
     Plain(Earlier),
     /// Its value is still in a file.
@@ -64,12 +65,31 @@ impl Repacked {
         Some(())
     }
 
+    /// The same in no more room than it needs: allocators do not take back the rest of a list that has doubled too far.
+    pub(in crate::mvcc) fn fitted(self) -> Self {
+        let bytes = self.bytes.as_slice().to_vec();
+        Self { bytes, ..self }
+    }
+
     pub(in crate::mvcc) fn base_of(&self, earlier: &Earlier) -> Option<Arc<Base>> {
         match earlier {
-            Earlier::Slot(slot) => self.bases.get(*slot)?.clone(),
+            Earlier::Slot(slot) => self
+                .bases
+                .get(*slot)?
+                .clone()
+                .filter(|it| !it.is_borrowed()),
             Earlier::Elsewhere(base) => base.clone(),
         }
     }
+}
+
+/// What came of a chunk.
+#[derive(Debug)]
+pub(in crate::mvcc) struct Outcome {
+    /// Unless all records are as they were.
+    pub(in crate::mvcc) repacked: Option<Repacked>,
+    /// Bytes of long records that were found not to compress.
+    pub(in crate::mvcc) dense_bytes: usize,
 }
 
 /// What is next to be packed.
@@ -115,18 +135,24 @@ impl Arena {
         let Some(chunk) = &self.chunks[number] else {
             return Next::Skipped;
         };
-        let Data::Sealed(bytes) = &chunk.data else {
-            return Next::Skipped;
-        };
         let wants = |(slot, header): (usize, &Header)| match chunk.base(slot) {
-            Some(base) => base.is_borrowed(),
+            Some(base) => base.awaits_packing(),
             None => chunk.range(slot).len() >= len_min && !header.is_removed(),
         };
         if !chunk.headers.iter().enumerate().any(wants) {
             return Next::Skipped;
         }
+        self.unpacked(number).map_or(Next::Skipped, Next::Chunk)
+    }
+
+    /// The records of a chunk, if it is sealed.
+    pub(super) fn unpacked(&self, number: usize) -> Option<Unpacked> {
+        let chunk = self.chunks[number].as_ref()?;
+        let Data::Sealed(bytes) = &chunk.data else {
+            return None;
+        };
         let row = |slot| (chunk.range(slot), self.form(chunk, number, slot));
-        Next::Chunk(Unpacked {
+        Some(Unpacked {
             number,
             bytes: bytes.clone(),
             rows: (0..chunk.headers.len()).map(row).collect(),
@@ -141,7 +167,7 @@ impl Arena {
         }
         let earlier = || self.earlier(number, header.previous);
         match chunk.base(slot).cloned() {
-            Some(base) if base.is_borrowed() => Form::Borrowed(base, earlier()),
+            Some(base) if base.awaits_packing() => Form::Borrowed(base, earlier()),
             Some(base) => Form::Packed(base),
             None => Form::Plain(earlier()),
         }
@@ -169,17 +195,25 @@ impl Arena {
         }
     }
 
-    /// Puts the packed records in the place of a chunk, if that is still the one that they were made from.
-    pub(in crate::mvcc) fn repack(&mut self, old: &Unpacked, new: Repacked) {
+    /// Takes what came of a chunk, if that is still the one that it was made from.
+    pub(in crate::mvcc) fn repack(&mut self, old: &Unpacked, outcome: Outcome) {
         let Some(Some(chunk)) = self.chunks.get_mut(old.number) else {
             return;
         };
         // While `old` keeps those bytes no others can be at their address.
         let is_same = matches!(&chunk.data, Data::Sealed(bytes)
             if bytes.as_ptr() == old.bytes.as_ptr() && bytes.len() == old.bytes.len());
-        if !is_same || chunk.headers.len() != new.offsets.len() {
+        if !is_same || chunk.headers.len() != old.rows.len() {
             return;
         }
+        if outcome.dense_bytes > 0 {
+            chunk.is_dense = true;
+            self.waiting
+                .add(chunk.entries.1, old.number, outcome.dense_bytes);
+        }
+        let Some(new) = outcome.repacked else {
+            return;
+        };
         // What a compaction has counted of it so far, in the new measure.
         let kept = chunk.kept_bytes as u128 * new.bytes.len() as u128 / old.bytes.len() as u128;
         chunk.kept_bytes = usize::try_from(kept).expect("not more than there is");

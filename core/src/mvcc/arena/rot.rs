@@ -15,7 +15,7 @@ impl Arena {
         let chunks = self.chunks.iter_mut().flatten();
         let bases = chunks.flat_map(|chunk| chunk.bases.iter_mut().flatten());
         let is_from_there =
-            |base: &&mut Arc<Base>| base.source().is_some_and(|it| path.starts_with(it.name));
+            |base: &&mut Arc<Base>| base.source().is_some_and(|it| path.starts_with(&it.name));
         let mut borrowed: Vec<_> = bases.filter(is_from_there).collect();
         if borrowed.is_empty() {
             return false;

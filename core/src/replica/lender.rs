@@ -1,0 +1,96 @@
+//! Long values that do not compress are read from the member's own files, so that they take no memory.
+//!
+//! ```text
+//!   put ─► in memory ─► its segment is closed ─► lent by the segment ─► a checkpoint ─► lent by the image ─► by the next ...
+//! ```
+//!
+//! Nothing is written for this, and no answer depends on it. A file that was purged or replaced keeps its space until its
+//! values have moved on. A file that cannot be read lends nothing: whoever needs it for more will say so.
+
+mod files;
+#[cfg(test)]
+mod tests;
+
+use self::files::Files;
+use crate::disk::Disk;
+use crate::mvcc::{Loans, View};
+use crate::wal;
+
+/// The newest of such values stay in memory, as all of them do in most stores.
+const KEPT_BYTES: usize = 32 << 20;
+
+/// After so many looks what readers have brought into memory is given back, and old files that still lend are seen to.
+const TIDY_LOOKS: u64 = 20;
+
+/// Finds places in files for the values of a store. A driver calls it on whatever thread it likes, beside a
+/// [`Packer`](crate::mvcc::Packer), which finds out what does not compress.
+#[derive(Debug)]
+pub struct Lender<D> {
+    loans: Loans,
+    files: Files<D>,
+    kept_bytes: usize,
+    /// Where the walk goes on that moves values to the newest image.
+    walk: Option<usize>,
+    looks: u64,
+    /// Whether it has read files since the last look.
+    has_read: bool,
+}
+
+impl<D: Disk> Lender<D> {
+    /// One for the store of the member that has this disk and log.
+    pub fn new(view: &View, disk: D, log: wal::Options) -> Self {
+        let loans = view.loans();
+        Self {
+            files: Files::new(disk, log, loans.value_bytes_min),
+            loans,
+            kept_bytes: KEPT_BYTES,
+            walk: None,
+            looks: 0,
+            has_read: false,
+        }
+    }
+
+    /// Makes it lend every value that it can, however short or new: so that a small store in a test has such, too.
+    pub fn eager(mut self) -> Self {
+        (self.loans.value_bytes_min, self.files.value_bytes_min) = (1, 1);
+        self.kept_bytes = 0;
+        self
+    }
+
+    /// Looks which files there are, and lets go of old ones. To be called a few times a second.
+    pub fn look(&mut self) {
+        if !self.is_wanted() && self.files.is_unused() {
+            return;
+        }
+        self.looks += 1;
+        let is_tidy = self.looks.is_multiple_of(TIDY_LOOKS);
+        if std::mem::take(&mut self.has_read) || is_tidy {
+            self.files.release();
+        }
+        let has_new_image = self.files.look();
+        // A compaction may have moved a row behind the last walk.
+        if has_new_image || is_tidy && self.walk.is_none() && self.files.has_outdated() {
+            self.walk = Some(0);
+        }
+    }
+
+    /// Finds places for the values of one chunk: under a millisecond, but some more for the first of a segment. Returns
+    /// whether there may be more to do before the next look.
+    pub fn step(&mut self) -> bool {
+        let Self { loans, files, .. } = self;
+        // Both: neither memory nor old files are to wait for the other.
+        let has_lent = loans.waiting_bytes() > self.kept_bytes
+            && files
+                .last()
+                .is_some_and(|last| loans.lend_waiting(last, files));
+        let walk = self.walk.zip(files.image_index());
+        self.walk = walk.and_then(|(from, until)| loans.walk(from, until, &mut files.of_image()));
+        let has_worked = has_lent || self.walk.is_some();
+        self.has_read |= has_worked;
+        has_worked
+    }
+
+    fn is_wanted(&self) -> bool {
+        self.loans.waiting_bytes() > self.kept_bytes
+    }
+}

@@ -1,0 +1,51 @@
+//! Segments that the writer has left, for readers beside it. They go by names, and never see the one that is written.
+
+use bytes::Bytes;
+use quorate_proto::raftpb::Entry;
+
+use super::frame::{self, Place};
+use super::record::{self, Content};
+use super::{Options, segment};
+use crate::disk::{Disk, DiskError};
+use crate::types::Index;
+
+/// A segment that changes no more.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Closed {
+    pub(crate) path: String,
+    /// The entries that it took the log from and to. Some of them may have been replaced since.
+    pub(crate) first: Index,
+    pub(crate) last: Index,
+}
+
+/// Those that are there now, oldest first.
+pub(crate) fn closed(disk: &impl Disk, options: &Options) -> Result<Vec<Closed>, DiskError> {
+    let names = disk.list(&options.directory)?;
+    let firsts = names
+        .iter()
+        .filter_map(|name| Some((name, segment::parse_name(name)?.1)));
+    let with_next = firsts.clone().zip(firsts.skip(1));
+    let closed = with_next.map(|((name, first), (_, next))| Closed {
+        path: options.path(name),
+        first,
+        last: Index(next.0.saturating_sub(1)),
+    });
+    Ok(closed.collect())
+}
+
+/// The entries in the content of a segment, up to the first frame that is not good; their data are slices of it.
+pub(crate) fn entries_in(content: &Bytes) -> impl Iterator<Item = Entry> {
+    let (mut offset, mut checksum) = (0, None);
+    let records = std::iter::from_fn(move || {
+        let Place::Frame { record, next } = frame::read(content, offset) else {
+            return None;
+        };
+        let (record, after) = record::decode(content.slice(record), checksum).ok()?;
+        (offset, checksum) = (next, Some(after));
+        Some(record)
+    });
+    records.filter_map(|record| match record {
+        Content::Entry(entry) => Some(entry),
+        _ => None,
+    })
+}
