@@ -6,6 +6,7 @@
 
 use bytes::Bytes;
 use prost::Message;
+use prost::encoding::{WireType, decode_key, decode_varint};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::read::{LEVELS_MAX_OF_GO, ReadError, decode, decode_within};
 
@@ -35,6 +36,31 @@ pub(crate) fn with_request<T>(
     match request.merge(entry.clone()) {
         Ok(()) => Ok(Some(take(&request))),
         Err(_) => Ok(read(entry.clone())?.as_ref().map(take)),
+    }
+}
+
+/// The key of a put, or the first one that a transaction compares, if the entry is laid out as usual. It is only a hint.
+pub(crate) fn first_key(entry: &[u8]) -> Option<&[u8]> {
+    const PUT: u32 = 4;
+    const TXN: u32 = 6;
+    match first_bytes(entry)? {
+        (PUT, put) => Some(first_bytes(put)?.1),
+        (TXN, txn) => match first_bytes(txn)? {
+            (1, compare) => Some(first_bytes(compare)?.1),
+            _ => None,
+        },
+        _ => None,
+    }
+}
+
+/// The first field of a message that is no number, with its tag.
+fn first_bytes(mut message: &[u8]) -> Option<(u32, &[u8])> {
+    loop {
+        let (tag, kind) = decode_key(&mut message).ok()?;
+        let number = decode_varint(&mut message).ok()?;
+        if kind != WireType::Varint {
+            return Some((tag, message.get(..usize::try_from(number).ok()?)?));
+        }
     }
 }
 

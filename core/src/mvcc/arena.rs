@@ -294,12 +294,16 @@ impl Arena {
     /// The records of many rows, which lie anywhere.
     pub(super) fn share_all(&self, rows: &[Location], records: &mut Vec<Stored>) {
         if rows.len() > 1 {
-            // Touch them all first: the processor fetches them side by side, which it cannot do across the counting
-            // of references below.
-            let first = |row: &Location| u64::from(self.stored(*row).first().copied().unwrap_or(0));
-            std::hint::black_box(rows.iter().map(first).sum::<u64>());
+            // The processor cannot fetch them side by side across the counting of references below.
+            self.touch(rows.iter().copied());
         }
         records.extend(rows.iter().map(|row| self.share(*row)));
+    }
+
+    /// Brings the beginnings of records into the processor's cache, side by side.
+    pub(super) fn touch(&self, rows: impl Iterator<Item = Location>) {
+        let first = |row| u64::from(self.stored(row).first().copied().unwrap_or(0));
+        std::hint::black_box(rows.map(first).sum::<u64>());
     }
 
     pub(super) fn key(&self, location: Location) -> &[u8] {

@@ -62,6 +62,13 @@ impl Heads {
         low..low + equal
     }
 
+    /// Reads what every search begins with; see [`super::index::Index::touch`].
+    pub(super) fn touch(&self) -> u64 {
+        let ends = self.heads.chunks_exact(BLOCK).map(|block| block[BLOCK - 1]);
+        let first = self.prefix.first().copied().unwrap_or(0);
+        ends.fold(u64::from(first), u64::wrapping_add)
+    }
+
     /// Adds a key. `other` gives the keys that are there, by their number before the insertion.
     pub(super) fn insert<'a>(&mut self, at: usize, key: &[u8], other: impl Fn(usize) -> &'a [u8]) {
         if self.heads.is_empty() {

@@ -10,6 +10,7 @@ use quorate_proto::mvccpb::KeyValue;
 use super::arena::{LONE_RECORD_BYTES, Location};
 use super::compact::Job;
 use super::counts::Counts;
+use super::index::TOUCHED_KEYS;
 use super::packed::Stored;
 use super::range::{self, Count};
 use super::record::Fields;
@@ -111,6 +112,12 @@ impl Store {
     /// What is put from now on is in this entry of the log.
     pub(crate) fn begin_entry(&mut self, entry: Index) {
         self.entry = entry;
+    }
+
+    /// These keys will be written or compared next, which is quicker after this.
+    pub(crate) fn expect(&self, keys: &[Option<&[u8]>; TOUCHED_KEYS]) {
+        let state = self.shared.read();
+        state.index.touch(&state.arena, keys);
     }
 
     /// Begins a transaction.

@@ -10,7 +10,7 @@ use crate::apply::{Applied, ApplyError, entry};
 use crate::boundary::{Output, Response};
 use crate::consensus;
 use crate::error::RequestError;
-use crate::mvcc::Source;
+use crate::mvcc::{Source, TOUCHED_KEYS};
 use crate::types::{Index, MemberId, Term, Ticket};
 
 impl Node {
@@ -23,7 +23,10 @@ impl Node {
         let is_replayed = self.state.index < self.recovered_last;
         let source = is_replayed.then(|| Source::new("member/wal", None));
         self.state.store.borrow_from(source);
-        for entry in entries {
+        for (number, entry) in entries.iter().enumerate() {
+            if number.is_multiple_of(TOUCHED_KEYS) && !is_replayed {
+                self.expect_keys(&entries[number..]);
+            }
             // A checkpoint may be ahead of the log's snapshot record: these are in the state already.
             if entry.index <= self.state.index.0 {
                 continue;
@@ -37,7 +40,7 @@ impl Node {
             self.state.term = Term(entry.term);
             self.state.store.begin_entry(self.state.index);
             self.checkpoints.bytes_since += entry.data.len() as u64 + 64;
-            if let Err(error) = self.apply_entry(&entry) {
+            if let Err(error) = self.apply_entry(entry) {
                 return self.stop(error.to_string());
             }
         }
@@ -49,6 +52,13 @@ impl Node {
             self.config.log_bytes_in_memory_max
         };
         self.consensus.on_applied(last, window_bytes_max);
+    }
+
+    fn expect_keys(&self, coming: &[eraftpb::Entry]) {
+        if coming.len() > 1 {
+            let key = |number| entry::first_key(&coming.get::<usize>(number)?.data);
+            self.state.store.expect(&std::array::from_fn(key));
+        }
     }
 
     fn apply_entry(&mut self, entry: &eraftpb::Entry) -> Result<(), ApplyError> {

@@ -134,3 +134,33 @@ fn of_the_old_store_only_what_etcd_wrote_about_itself_is_passed_over() {
         assert!(read(old("PUT", path)).is_err(), "{path}");
     }
 }
+
+#[test]
+fn the_first_key_is_that_of_a_put_or_of_a_compare() {
+    let put = pb::InternalRaftRequest {
+        id: 7,
+        put: Some(pb::PutRequest {
+            key: "put".into(),
+            value: "value".into(),
+            ..Default::default()
+        }),
+        ..Default::default()
+    };
+    let compare = pb::Compare {
+        target: pb::compare::CompareTarget::Mod as i32,
+        key: "compared".into(),
+        ..Default::default()
+    };
+    let txn = pb::InternalRaftRequest {
+        txn: Some(pb::TxnRequest {
+            compare: vec![compare],
+            ..Default::default()
+        }),
+        ..Default::default()
+    };
+    for (request, key) in [(put, "put"), (txn, "compared")] {
+        let entry = request.encode_to_vec();
+        assert_eq!(first_key(&entry), Some(key.as_bytes()));
+        (0..entry.len()).for_each(|end| assert_eq!(first_key(&entry[..end]), None));
+    }
+}
