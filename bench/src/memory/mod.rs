@@ -49,6 +49,9 @@ pub(crate) struct Options {
     /// What the objects are made from.
     #[arg(long, default_value_t = 1)]
     seed: u64,
+    /// Pods as an API server stores them that encrypts everything, so that nothing compresses.
+    #[arg(long)]
+    encrypted: bool,
     /// Where table and chart go.
     #[arg(long, default_value = "target/bench")]
     output: PathBuf,
@@ -102,6 +105,9 @@ struct Point {
     etcd: Option<Figures>,
 }
 
+/// Key and value of a pod, by its number and version.
+type Pods = fn(Objects, u64, u64) -> (String, Vec<u8>);
+
 struct Subject {
     name: &'static str,
     cluster: Cluster,
@@ -110,6 +116,7 @@ struct Subject {
     disk_bytes: fn(&Path) -> Result<u64, String>,
     client: KvClient<Channel>,
     peak: Peak,
+    pod: Pods,
     /// The revision of each version of each pod.
     revisions: Vec<Vec<i64>>,
 }
@@ -145,6 +152,7 @@ pub(crate) async fn a_byte(
         updates: 5,
         points: 1,
         seed: 1,
+        encrypted: false,
         output: PathBuf::new(),
         directory: None,
         whole_file_system: false,
@@ -163,12 +171,16 @@ async fn measure(
     directory: &Path,
     restarts: bool,
 ) -> Result<Vec<Point>, String> {
-    let mut subjects = vec![start("quorate", &options.ours, directory).await?];
+    let pod: Pods = match options.encrypted {
+        true => Objects::encrypted_pod,
+        false => Objects::pod,
+    };
+    let mut subjects = vec![start("quorate", &options.ours, directory, pod).await?];
     if options.whole_file_system {
         subjects[0].disk_bytes = disk::of_file_system;
     }
     if let Some(etcd) = &options.etcd {
-        subjects.push(start("etcd", etcd, directory).await?);
+        subjects.push(start("etcd", etcd, directory, pod).await?);
     }
     let objects = Objects { seed: options.seed };
     let mut stored_bytes = 0;
@@ -212,7 +224,12 @@ async fn point(
     })
 }
 
-async fn start(name: &'static str, binary: &Path, directory: &Path) -> Result<Subject, String> {
+async fn start(
+    name: &'static str,
+    binary: &Path,
+    directory: &Path,
+    pod: Pods,
+) -> Result<Subject, String> {
     let directory = directory.join(name);
     std::fs::create_dir_all(&directory)
         .map_err(|error| format!("{}: {error}", directory.display()))?;
@@ -226,6 +243,7 @@ async fn start(name: &'static str, binary: &Path, directory: &Path) -> Result<Su
         disk_bytes: |directory| Ok(disk::of_files(directory)),
         client,
         peak,
+        pod,
         revisions: Vec::new(),
     })
 }
@@ -293,13 +311,13 @@ impl Subject {
         for version in 0..=updates {
             // Each writer waits for its put before the next, and every server gets the same order of revisions per key.
             let writers = (0..WRITERS).map(|writer| {
-                let (client, pods) = (self.client.clone(), pods.clone());
+                let (client, pods, make) = (self.client.clone(), pods.clone(), self.pod);
                 tokio::spawn(async move {
                     let mut written = Vec::new();
                     let mut client = client;
                     for pod in pods.filter(|pod| pod % WRITERS == writer) {
                         let (revision, mut bytes) =
-                            put(&mut client, objects.pod(pod, version)).await?;
+                            put(&mut client, make(objects, pod, version)).await?;
                         // What comes with pods: an event about each, and the heartbeats of their nodes.
                         if version == 0 {
                             bytes += put(&mut client, objects.event(pod)).await?.1;
@@ -375,7 +393,7 @@ impl Subject {
                 true => (0, versions[0]),
                 false => (versions.len() - 1, 0),
             };
-            let (key, value) = objects.pod(pod as u64, version as u64);
+            let (key, value) = (self.pod)(objects, pod as u64, version as u64);
             let request = get(&key, revision);
             let began = Instant::now();
             let answer = self.client.range(request).await;

@@ -100,6 +100,13 @@ struct Container {
 }
 
 impl Objects {
+    /// A pod as it is encrypted at rest, with noise in place of the cipher's text.
+    pub(crate) fn encrypted_pod(self, number: u64, version: u64) -> (String, Vec<u8>) {
+        let (key, mut value) = self.pod(number, version);
+        self.random(100 + version, number).fill(&mut value[..]);
+        (key, [b"k8s:enc:aescbc:v1:key1:", &value[..]].concat())
+    }
+
     /// The key of a pod, and its value after so many updates.
     pub(crate) fn pod(self, number: u64, version: u64) -> (String, Vec<u8>) {
         // Pods of many deployments are created side by side.
