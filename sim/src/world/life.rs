@@ -12,7 +12,7 @@ use quorate_core::watch::{Hub, HubConfig};
 
 use super::links::Links;
 use super::machine::Process;
-use super::{Event, World, name};
+use super::{Event, World, name, packing};
 use crate::check::Violation;
 use crate::check::durability::Found;
 use crate::disk::SimDisk;
@@ -167,7 +167,7 @@ impl World {
             let first = log.snapshot_index.0 + 1;
             first..first + log.entries.len() as u64
         });
-        let config = self.node_config(member, ids_begin_ms);
+        let (config, log) = (self.node_config(member, ids_begin_ms), self.log_options());
         let machine = self.machines.get_mut(&member).expect("a member");
         let now = machine.clock.read(now_ns);
         let hub_config = HubConfig {
@@ -177,8 +177,10 @@ impl World {
         };
         let mut node = Node::new(config, beginning.recovered, now);
         node.set_policies(self.policies);
+        let (packer, lender) = packing::workers(self.seed, &node.view(), &machine.disk, log);
         machine.process = Some(Process {
-            packer: node.view().packer().eager(),
+            packer,
+            lender,
             node,
             replica: beginning.replica,
             hub: Hub::new(hub_config),

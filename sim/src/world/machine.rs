@@ -9,6 +9,7 @@ use quorate_core::checkpoint::Job;
 use quorate_core::error::RequestError;
 use quorate_core::mvcc::Packer;
 use quorate_core::node::Node;
+use quorate_core::replica::Lender;
 use quorate_core::replica::{Replica, Work};
 use quorate_core::types::{Index, MemberId, Ticket, Time};
 use quorate_core::watch::{Hub, StreamId};
@@ -75,6 +76,8 @@ pub(super) struct Process {
     pub(super) hub: Hub,
     /// Packs all that is in its store.
     pub(super) packer: Packer,
+    /// In runs where its files lend values.
+    pub(super) lender: Option<Lender<SimDisk>>,
     /// Inputs since the last turn.
     pub(super) inbox: Vec<Input>,
     /// When the next turn is, if it is known.

@@ -23,6 +23,7 @@ mod judging;
 mod life;
 mod links;
 mod machine;
+mod packing;
 mod points;
 mod queue;
 mod quorum_lost;

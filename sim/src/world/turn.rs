@@ -10,7 +10,7 @@ use quorate_proto::raftpb::Message;
 
 use super::links::refusal;
 use super::machine::Promotion;
-use super::{Doing, Event, World, name};
+use super::{Doing, Event, World, name, packing};
 use crate::check::members::Members;
 use crate::check::raft::Position;
 use crate::check::{Violation, purging, state};
@@ -24,10 +24,6 @@ const AUDIT_CONTENT_PPM: u32 = 5_000;
 const AUDIT_PLATTER_PPM: u32 = 300;
 /// After so many events a member checks the invariants of all that it holds.
 const CHECK_EVENTS: u64 = 16;
-/// From one packing of a member's store to the next, about.
-const TURNS_PER_PACKING: u64 = 16;
-/// One of so many runs has members that pack: opening all that they read takes a fifth of a run's time.
-const RUNS_PER_PACKING: u64 = 4;
 /// A message that could not be delivered is noticed so often, in a million.
 const UNREACHABLE_PPM: u32 = 300_000;
 
@@ -93,11 +89,7 @@ impl World {
         process.node.flush(&mut outputs);
         process.node.check();
         let decisions: Vec<_> = process.node.take_decisions().collect();
-        // No draw: nothing that anybody sees depends on it.
-        let is_packing = mix(self.seed).is_multiple_of(RUNS_PER_PACKING);
-        if is_packing && mix(self.seed ^ mix(now_ns ^ member.0)).is_multiple_of(TURNS_PER_PACKING) {
-            process.packer.step();
-        }
+        packing::step(self.seed, mix(now_ns ^ member.0), process);
         let applied = process.node.applied();
         let is_looked_at = |promotion: &mut Promotion| promotion.after <= applied;
         let promotions: Vec<_> = process.promotions.extract_if(.., is_looked_at).collect();
