@@ -295,13 +295,13 @@ impl Arena {
     pub(super) fn share_all(&self, rows: &[Location], records: &mut Vec<Stored>) {
         if rows.len() > 1 {
             // The processor cannot fetch them side by side across the counting of references below.
-            self.touch(rows.iter().copied());
+            self.prefetch(rows.iter().copied());
         }
         records.extend(rows.iter().map(|row| self.share(*row)));
     }
 
     /// Brings the beginnings of records into the processor's cache, side by side.
-    pub(super) fn touch(&self, rows: impl Iterator<Item = Location>) {
+    pub(super) fn prefetch(&self, rows: impl Iterator<Item = Location>) {
         let first = |row| u64::from(self.stored(row).first().copied().unwrap_or(0));
         std::hint::black_box(rows.map(first).sum::<u64>());
     }

@@ -62,8 +62,8 @@ impl Heads {
         low..low + equal
     }
 
-    /// Reads what every search begins with; see [`super::index::Index::touch`].
-    pub(super) fn touch(&self) -> u64 {
+    /// Reads what every search begins with; see [`super::index::Index::prefetch`].
+    pub(super) fn prefetch(&self) -> u64 {
         let ends = self.heads.chunks_exact(BLOCK).map(|block| block[BLOCK - 1]);
         let first = self.prefix.first().copied().unwrap_or(0);
         ends.fold(u64::from(first), u64::wrapping_add)

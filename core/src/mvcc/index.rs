@@ -20,7 +20,7 @@ const LEAF_KEYS_MAX: usize = if cfg!(test) { 8 } else { 512 };
 const LEAF_GROWTH: usize = 32;
 
 /// About as many loads as a processor has under way.
-pub(crate) const TOUCHED_KEYS: usize = 16;
+pub(crate) const PREFETCHED_KEYS: usize = 16;
 
 #[derive(Debug, Default)]
 struct Leaf {
@@ -125,13 +125,16 @@ impl Index {
 
     /// Brings into the processor's cache what finding these keys reads. One search waits for memory five times in a row; here
     /// each of those steps is made for all keys, whose loads go on side by side.
-    pub(super) fn touch(&self, arena: &Arena, keys: &[Option<&[u8]>; TOUCHED_KEYS]) {
+    pub(super) fn prefetch(&self, arena: &Arena, keys: &[Option<&[u8]>; PREFETCHED_KEYS]) {
         let leaves = keys.map(|key| key.map(|key| (key, &self.leaves[self.leaf_of(key)])));
-        let heads = leaves.iter().flatten().map(|(_, leaf)| leaf.heads.touch());
+        let heads = leaves
+            .iter()
+            .flatten()
+            .map(|(_, leaf)| leaf.heads.prefetch());
         black_box(heads.fold(0, u64::wrapping_add));
         let places = leaves.map(|it| it.map(|(key, leaf)| (leaf, leaf.heads.search(key).start)));
         let rows = places.map(|it| it.and_then(|(leaf, row)| leaf.rows.get(row).copied()));
-        arena.touch(rows.into_iter().flatten());
+        arena.prefetch(rows.into_iter().flatten());
     }
 
     /// The place after the last key.

@@ -52,7 +52,7 @@ use crate::types::Revision;
 
 pub use counts::Counts;
 pub use hurry::Hurry;
-pub(crate) use index::TOUCHED_KEYS;
+pub(crate) use index::PREFETCHED_KEYS;
 pub use listing::Listing;
 pub(crate) use loans::{Loans, Places};
 pub use packer::{Packer, UNPACKED_BYTES_MAX};

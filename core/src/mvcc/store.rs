@@ -10,7 +10,7 @@ use quorate_proto::mvccpb::KeyValue;
 use super::arena::{LONE_RECORD_BYTES, Location};
 use super::compact::Job;
 use super::counts::Counts;
-use super::index::TOUCHED_KEYS;
+use super::index::PREFETCHED_KEYS;
 use super::packed::Stored;
 use super::range::{self, Count};
 use super::record::Fields;
@@ -115,9 +115,9 @@ impl Store {
     }
 
     /// These keys will be written or compared next, which is quicker after this.
-    pub(crate) fn expect(&self, keys: &[Option<&[u8]>; TOUCHED_KEYS]) {
+    pub(crate) fn prefetch(&self, keys: &[Option<&[u8]>; PREFETCHED_KEYS]) {
         let state = self.shared.read();
-        state.index.touch(&state.arena, keys);
+        state.index.prefetch(&state.arena, keys);
     }
 
     /// Begins a transaction.

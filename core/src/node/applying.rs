@@ -10,7 +10,7 @@ use crate::apply::{Applied, ApplyError, entry};
 use crate::boundary::{Output, Response};
 use crate::consensus;
 use crate::error::RequestError;
-use crate::mvcc::{Source, TOUCHED_KEYS};
+use crate::mvcc::{PREFETCHED_KEYS, Source};
 use crate::types::{Index, MemberId, Term, Ticket};
 
 impl Node {
@@ -24,8 +24,8 @@ impl Node {
         let source = is_replayed.then(|| Source::new("member/wal", None));
         self.state.store.borrow_from(source);
         for (number, entry) in entries.iter().enumerate() {
-            if number.is_multiple_of(TOUCHED_KEYS) && !is_replayed {
-                self.expect_keys(&entries[number..]);
+            if number.is_multiple_of(PREFETCHED_KEYS) && !is_replayed {
+                self.prefetch_keys(&entries[number..]);
             }
             // A checkpoint may be ahead of the log's snapshot record: these are in the state already.
             if entry.index <= self.state.index.0 {
@@ -54,10 +54,10 @@ impl Node {
         self.consensus.on_applied(last, window_bytes_max);
     }
 
-    fn expect_keys(&self, coming: &[eraftpb::Entry]) {
+    fn prefetch_keys(&self, coming: &[eraftpb::Entry]) {
         if coming.len() > 1 {
             let key = |number| entry::first_key(&coming.get::<usize>(number)?.data);
-            self.state.store.expect(&std::array::from_fn(key));
+            self.state.store.prefetch(&std::array::from_fn(key));
         }
     }
 

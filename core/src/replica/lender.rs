@@ -77,12 +77,10 @@ impl<D: Disk> Lender<D> {
     /// Finds places for the values of one chunk: under a millisecond, but some more for the first of a segment. Returns
     /// whether there may be more to do before the next look.
     pub fn step(&mut self) -> bool {
+        let last = self.files.last().filter(|_| self.is_wanted());
         let Self { loans, files, .. } = self;
         // Both: neither memory nor old files are to wait for the other.
-        let has_lent = loans.waiting_bytes() > self.kept_bytes
-            && files
-                .last()
-                .is_some_and(|last| loans.lend_waiting(last, files));
+        let has_lent = last.is_some_and(|last| loans.lend_waiting(last, files));
         let walk = self.walk.zip(files.image_index());
         self.walk = walk.and_then(|(from, until)| loans.walk(from, until, &mut files.of_image()));
         let has_worked = has_lent || self.walk.is_some();

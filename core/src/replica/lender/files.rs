@@ -17,7 +17,7 @@ use crate::wal::{self, Closed};
 /// The values of a chunk are looked for in so many segments, the last of those that it was filled from. Hardly any has more.
 const SEGMENTS_MAX: usize = 4;
 
-/// See the module.
+/// What is known of the disk, as of the last look.
 #[derive(Debug)]
 pub(super) struct Files<D> {
     disk: D,
@@ -78,13 +78,13 @@ impl<D: Disk> Files<D> {
         of_log.max(self.image_index())
     }
 
-    /// Whether any is mapped of which the image has all values.
+    /// Whether any still lends of which the image has all values.
     pub(super) fn has_outdated(&self) -> bool {
         let Some((image, newest)) = &self.image else {
             return false;
         };
-        let mut mapped = self.mapped.iter();
-        mapped.any(|(last, source)| *last <= image.index && !Arc::ptr_eq(source, newest))
+        let mut lending = self.mapped.iter().filter(|it| is_lending(&it.1));
+        lending.any(|(last, source)| *last <= image.index && !Arc::ptr_eq(source, newest))
     }
 
     /// Gives back the memory of what was read.
@@ -100,11 +100,8 @@ impl<D: Disk> Files<D> {
         self.read.retain(|it| Some(it.closed.last) > index);
         // A few at a time: a device that is told of much free space does nothing else meanwhile.
         let most = self.mapped.len().div_ceil(8);
-        let is_unused = |it: &mut (_, Arc<Source>)| Arc::strong_count(&it.1) == 1;
-        self.mapped
-            .extract_if(.., is_unused)
-            .take(most)
-            .for_each(drop);
+        let unused = self.mapped.extract_if(.., |it| !is_lending(&it.1));
+        unused.take(most).for_each(drop);
         is_new
     }
 
@@ -113,11 +110,14 @@ impl<D: Disk> Files<D> {
         OfImage(self.image.as_ref())
     }
 
+    /// `None` unless there is a new one.
     fn open_image(&mut self) -> Option<()> {
         let names = self.disk.list(DIRECTORY).ok()?;
         let newest = names.into_iter().rfind(|name| snap::is_file_name(name));
-        let newest =
-            Some(newest.unwrap_or_default()).filter(|it| self.snap.as_ref() != Some(it))?;
+        let newest = newest.unwrap_or_default();
+        if self.snap.as_ref() == Some(&newest) {
+            return None;
+        }
         let content = self.disk.map(DATABASE).ok()?;
         self.snap = Some(newest);
         let image = Lookup::open(content.bytes().clone()).ok()?;
@@ -207,6 +207,11 @@ fn put_at(
 ) -> Option<(Bytes, &Arc<Source>)> {
     let (image, source) = image?;
     Some((image.put_at(main, sub)?, source))
+}
+
+/// Whether anybody has it besides [`Files::mapped`].
+fn is_lending(source: &Arc<Source>) -> bool {
+    Arc::strong_count(source) > 1
 }
 
 fn fingerprint(value: &[u8]) -> (usize, u32) {
