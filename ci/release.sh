@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
 # Makes the files of a release: an archive with etcd's layout, a container image, two Debian packages, the Helm chart,
-# lists of what the programs are built from, and SHA256SUMS.
+# lists of what the programs are built from, the profile that they are optimized by, and SHA256SUMS.
 #   --output DIR     where to, instead of target/release-files
-#   --binaries DIR   takes the programs there as they are, instead of building them twice for half an hour. The image then
-#                    carries their libraries, and the lists are left out
+#   --profile FILE   takes that of an earlier release of this commit, to make the same files again: no two trainings are alike
+#   --binaries DIR   takes the programs there as they are, instead of building them for most of an hour. The image then
+#                    carries their libraries, and lists and profile are left out
 # Needs Debian's tools for packages (dpkg); installs cargo-deb, cargo-auditable and cargo-cyclonedx where they are missing.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -11,9 +12,11 @@ source ci/tools.sh
 
 output=
 binaries=
+profile=
 while [ $# -gt 0 ]; do
     case $1 in
         --output) output=${2:?--output needs a folder} ;;
+        --profile) profile=${2:?--profile needs a file} ;;
         --binaries) binaries=${2:?--binaries needs a folder} ;;
         *)
             echo "unknown argument: $1" >&2
@@ -56,6 +59,8 @@ strip_into() {
 
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
+# It may lie among the files of the last run.
+[ -z "$profile" ] || cp "$profile" "$work/quorate.profdata"
 if [ -z "$output" ]; then
     output=${CARGO_TARGET_DIR:-target}/release-files
     rm -rf "$output"
@@ -76,13 +81,21 @@ else
     cargo_tool cargo-auditable
     cargo_tool cargo-cyclonedx
     export QUORATE_GIT_SHA=${revision:0:9}
-    host=$(rustc -vV | sed -n 's/^host: //p')
-    build=(cargo auditable build --release --locked "${programs[@]/#/--bin=}")
+    # It would be stripped.
+    export CARGO_PROFILE_RELEASE_DEBUG=false
+    host=$(host_target)
+    build=(cargo auditable build --release --locked --target "$host")
+    [ -n "$profile" ] || ci/profile.sh "$work/quorate.profdata" "${build[@]}"
+    cp "$work/quorate.profdata" "$output/quorate-v$version-linux-$architecture.profdata"
+    trained=$(flags_of_profile "$work/quorate.profdata")
+
+    echo "== programs"
+    build+=("${programs[@]/#/--bin=}")
     target=$(cargo metadata --format-version 1 --no-deps | sed 's/.*"target_directory":"\([^"]*\)".*/\1/')
-    "${build[@]}"
-    strip_into "$target/release" "$stage"
+    RUSTFLAGS="${RUSTFLAGS:-} $trained" "${build[@]}"
+    strip_into "$target/$host/release" "$stage"
     # An image has nothing but the programs, so there they hold the C library.
-    RUSTFLAGS='-C target-feature=+crt-static' "${build[@]}" --target "$host"
+    RUSTFLAGS="-C target-feature=+crt-static $trained" "${build[@]}"
     static=$work/static
     strip_into "$target/$host/release" "$static"
 

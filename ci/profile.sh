@@ -1,0 +1,38 @@
+#!/usr/bin/env bash
+# Writes a profile of the server under quorate-bench's loads, for the compiler to optimize by (docs/operations.md).
+#   ci/profile.sh FILE COMMAND...
+# The command is the one of cargo's that will build the server, with --target: the names of functions in the profile depend on it.
+# QUORATE_BENCH names that program, if it is built already. Needs rustup, which brings the tool that merges profiles.
+set -euo pipefail
+profile=$(realpath "${1:?usage: ci/profile.sh FILE COMMAND...}")
+shift
+cd "$(dirname "$0")/.."
+source ci/tools.sh
+
+target=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}")
+host=$(host_target)
+profdata=$(rustc --print sysroot)/lib/rustlib/$host/bin/llvm-profdata
+[ -x "$profdata" ] || rustup component add llvm-tools
+
+echo "== the loads"
+[ -n "${QUORATE_BENCH:-}" ] || cargo build --release --locked --bin quorate-bench
+bench=${QUORATE_BENCH:-$target/release/quorate-bench}
+
+echo "== a server that counts"
+# Members of the loads are killed, so their counts have to be in files all the time.
+RUSTFLAGS="${RUSTFLAGS:-} -Cprofile-generate -Cllvm-args=-runtime-counter-relocation $NO_VALUE_PROFILES" \
+    "$@" --bin quorate --target-dir "$target/counting"
+counting=$target/counting/$host/release/quorate
+
+echo "== training"
+counts=$(mktemp -d)
+trap 'rm -rf "$counts"' EXIT
+train() {
+    LLVM_PROFILE_FILE=$counts/%m%c.profraw "$bench" "$@" --ours "$counting" --output "$counts" >/dev/null
+}
+beside_itself=(--etcd "$counting" --rounds 1 --seconds 1)
+train compare "${beside_itself[@]}" --keys 300000
+train compare "${beside_itself[@]}" --keys 50000 --members 3
+train kubernetes "${beside_itself[@]}" --only heartbeats,lists,progress,mixture,compaction,fan-out
+train memory --encrypted --pods 3000 --points 1
+"$profdata" merge --output "$profile" "$counts"/*.profraw
