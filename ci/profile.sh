@@ -2,7 +2,7 @@
 # Writes a profile of the server under quorate-bench's loads, for the compiler to optimize by (docs/operations.md).
 #   ci/profile.sh FILE COMMAND...
 # The command is the one of cargo's that will build the server, with --target: the names of functions in the profile depend on it.
-# QUORATE_BENCH names that program, if it is built already. Needs rustup, which brings the tool that merges profiles.
+# QUORATE_BENCH names the program of the loads, if it is built already. Needs rustup, which brings the tool that merges profiles.
 set -euo pipefail
 profile=$(realpath "${1:?usage: ci/profile.sh FILE COMMAND...}")
 shift
