@@ -1,14 +1,16 @@
 //! The attackers' process: one attack, on a core that the server has no part in.
 //!
-//! It is this program again, as a hidden sub-command. What it came to is the last line that it prints: how many
-//! connections were made, and how many of them the server closed.
+//! It is this program again, as a hidden sub-command. It prints a line when it is on its core, and begins when its input
+//! ends: to start a process takes the server's core for milliseconds, which is no part of an attack. What it came to is the
+//! last line: how many connections were made, and how many of them the server closed.
 
 use std::net::SocketAddr;
 use std::process::Stdio;
 use std::time::Duration;
 
 use clap::Args;
-use tokio::process::Command;
+use tokio::io::AsyncReadExt as _;
+use tokio::process::{Child, Command};
 
 use super::attacks::{self, Attack, Tally};
 use crate::cores::stay_on;
@@ -36,39 +38,59 @@ pub(crate) async fn run(options: &Options) -> Result<bool, String> {
         .find(|attack| attack.name == options.name)
         .ok_or_else(|| format!("there is no attack {:?}", options.name))?;
     let time = Duration::from_millis(options.milliseconds);
+    println!();
+    let waited = std::io::stdin().read_line(&mut String::new());
+    waited.map_err(fail)?;
     let tally = attack.rage(options.server, time).await;
     println!("{} {}", tally.made, tally.closed);
     Ok(true)
 }
 
-/// Has a process of its own attack a server, and waits for its end.
-pub(super) async fn launch(
+/// A process that is ready to attack.
+pub(super) struct Attackers {
     attack: Attack,
-    server: SocketAddr,
-    time: Duration,
-    core: usize,
-) -> Result<Tally, String> {
-    let fail = |error: std::io::Error| format!("the attackers' process: {error}");
-    let program = std::env::current_exe().map_err(fail)?;
-    let output = Command::new(program)
-        .arg("hostile-attack")
-        .args(["--name", attack.name])
-        .args(["--server", &server.to_string()])
-        .args(["--milliseconds", &time.as_millis().to_string()])
-        .args(["--core", &core.to_string()])
-        .stdin(Stdio::null())
-        .stderr(Stdio::inherit())
-        .kill_on_drop(true)
-        .output()
-        .await
-        .map_err(fail)?;
-    let said = String::from_utf8_lossy(&output.stdout);
-    let numbers: Option<Vec<u64>> = said.split_whitespace().map(|n| n.parse().ok()).collect();
-    match numbers.as_deref() {
-        Some(&[made, closed]) => Ok(Tally { made, closed }),
-        _ => Err(format!(
-            "{}: the attackers end with {}",
-            attack.name, output.status
-        )),
+    process: Child,
+}
+
+impl Attackers {
+    pub(super) async fn prepare(
+        attack: Attack,
+        server: SocketAddr,
+        time: Duration,
+        core: usize,
+    ) -> Result<Self, String> {
+        let mut process = Command::new(std::env::current_exe().map_err(fail)?)
+            .arg("hostile-attack")
+            .args(["--name", attack.name])
+            .args(["--server", &server.to_string()])
+            .args(["--milliseconds", &time.as_millis().to_string()])
+            .args(["--core", &core.to_string()])
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .kill_on_drop(true)
+            .spawn()
+            .map_err(fail)?;
+        let said = process.stdout.as_mut().expect("it is piped");
+        said.read_u8().await.map_err(fail)?;
+        Ok(Self { attack, process })
     }
+
+    /// Lets it begin, and waits for its end.
+    pub(super) async fn launch(mut self) -> Result<Tally, String> {
+        drop(self.process.stdin.take());
+        let output = self.process.wait_with_output().await.map_err(fail)?;
+        let said = String::from_utf8_lossy(&output.stdout);
+        let numbers: Option<Vec<u64>> = said.split_whitespace().map(|n| n.parse().ok()).collect();
+        match numbers.as_deref() {
+            Some(&[made, closed]) => Ok(Tally { made, closed }),
+            _ => Err(format!(
+                "{}: the attackers end with {}",
+                self.attack.name, output.status
+            )),
+        }
+    }
+}
+
+fn fail(error: std::io::Error) -> String {
+    format!("the attackers' process: {error}")
 }

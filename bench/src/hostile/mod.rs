@@ -8,7 +8,7 @@
 //! The well-behaved clients come in plain text. Attacks on TLS go to a port of their own of the same member.
 //!
 //! What the attackers' own work takes of the machine is thereby not taken from the server: the figures show what the
-//! server spends on them. At rest there are no attackers, and their core is idle. A second server suffers the same in
+//! server spends on them. At rest the attackers wait, and their core is idle. A second server suffers the same in
 //! turns with the first, and its figures are the measure. What fails is a member that dies, or that does not serve any
 //! more when an attack is over.
 
@@ -27,6 +27,7 @@ use clap::Args;
 use crate::cluster::Cluster;
 use crate::compare::process::resident_bytes;
 use crate::cores::{go_at_once, go_first, stay_on};
+use attacker::Attackers;
 use attacks::Attack;
 use quorate_sim_real::patience::until;
 use row::{Round, Row, Summary};
@@ -175,18 +176,18 @@ impl Target {
         let process = self.cluster.process_id(0);
         let process = process.ok_or("the server was not started")?;
         let time = Duration::from_millis(options.milliseconds);
-        self.wait_until_it_serves(attack).await?;
-        let rest = self.victims.work(time, || {}).await;
-        let before = resident_bytes(process).1;
-        let mut most = before;
         let address = if attack.is_on_tls() {
             self.tls_address
         } else {
             self.address
         };
-        let attacking = attacker::launch(attack, address, time, options.attacker_core);
+        let attackers = Attackers::prepare(attack, address, time, options.attacker_core).await?;
+        self.wait_until_it_serves(attack).await?;
+        let rest = self.victims.work(time, || {}).await;
+        let before = resident_bytes(process).1;
+        let mut most = before;
         let look = || most = most.max(resident_bytes(process).1);
-        let (tally, attacked) = tokio::join!(attacking, self.victims.work(time, look));
+        let (tally, attacked) = tokio::join!(attackers.launch(), self.victims.work(time, look));
         let tally = tally?;
         self.wait_until_it_serves(attack).await?;
         if let Some((_, log)) = self.cluster.died() {
