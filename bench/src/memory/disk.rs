@@ -1,6 +1,7 @@
-//! How many bytes of a disk a server takes.
+//! How many bytes of a disk a server takes, and whether the system has them in its cache.
 
 use std::fs::{DirEntry, File};
+use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
@@ -25,4 +26,29 @@ pub(super) fn of_file_system(directory: &Path) -> Result<u64, String> {
         Ok((system.f_blocks - system.f_bfree) * system.f_frsize)
     });
     used.map_err(|error| format!("{}: {error}", directory.display()))
+}
+
+/// Has the system forget a file.
+pub(super) fn evict(file: &mut File) -> io::Result<()> {
+    file.sync_data()?;
+    Ok(rustix::fs::fadvise(
+        file,
+        0,
+        None,
+        rustix::fs::Advice::DontNeed,
+    )?)
+}
+
+/// Has the system keep a file, as far as there is room.
+pub(super) fn cache(file: &mut File) -> io::Result<()> {
+    let mut file = io::BufReader::with_capacity(1 << 20, file);
+    io::copy(&mut file, &mut io::sink()).map(drop)
+}
+
+/// Does that to all files below a directory.
+pub(super) fn for_each(path: &Path, work: fn(&mut File) -> io::Result<()>) -> io::Result<()> {
+    if !path.is_dir() {
+        return work(&mut File::open(path)?);
+    }
+    std::fs::read_dir(path)?.try_for_each(|entry| for_each(&entry?.path(), work))
 }

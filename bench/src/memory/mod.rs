@@ -1,8 +1,8 @@
 //! What a byte of Kubernetes objects costs in memory and on the disk, and how long a read takes, over the size of the data.
 //!
 //! Pods are created and then updated some times, part after part, in both servers alike. After each part both are
-//! measured at rest, and every value that is read is compared with the one that was written. In the end both are killed, and
-//! measured once more after their restart.
+//! measured at rest, and every value that is read is compared with the one that was written. In the end both are killed and
+//! started twice, from the disk and from the system's cache, and measured once more.
 
 mod disk;
 pub(crate) mod objects;
@@ -11,6 +11,8 @@ mod peak;
 mod plot;
 mod wire;
 
+use std::fs::File;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -86,8 +88,9 @@ struct Figures {
     newest_us: Delay,
     oldest_us: Delay,
     hash_ms: u64,
-    /// Until the first read, if it was killed just before.
+    /// Until the first read, if it was killed just before: with its files in the system's cache, and without.
     restart_ms: Option<u64>,
+    cold_restart_ms: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, serde::Serialize)]
@@ -344,13 +347,22 @@ impl Subject {
 
     /// What it costs once it was killed and has started again.
     async fn figures_after_restart(&mut self, objects: Objects) -> Result<Figures, String> {
-        self.cluster.kill(0);
-        let began = Instant::now();
-        (self.client, self.peak) = serve(self.name, &mut self.cluster).await?;
+        let cold_restart_ms = Some(self.restart(disk::evict).await?);
+        let restart_ms = Some(self.restart(disk::cache).await?);
         Ok(Figures {
-            restart_ms: Some(began.elapsed().as_millis() as u64),
+            restart_ms,
+            cold_restart_ms,
             ..self.figures(objects).await?
         })
+    }
+
+    /// Kills it and does something to its files; returns the milliseconds from its start to its first read.
+    async fn restart(&mut self, prepare: fn(&mut File) -> io::Result<()>) -> Result<u64, String> {
+        self.cluster.kill(0);
+        disk::for_each(&self.directory, prepare).map_err(|error| self.fail(&error))?;
+        let began = Instant::now();
+        (self.client, self.peak) = serve(self.name, &mut self.cluster).await?;
+        Ok(began.elapsed().as_millis() as u64)
     }
 
     /// What it costs at rest.
@@ -374,6 +386,7 @@ impl Subject {
             own_bytes,
             peak_bytes: self.peak.bytes().max(own_bytes),
             restart_ms: None,
+            cold_restart_ms: None,
             resident_bytes,
             disk_bytes: (self.disk_bytes)(&self.directory)?,
             newest_us,

@@ -34,7 +34,7 @@ pub(super) fn store(output: &Path, points: &[Point]) -> Result<(), String> {
 
 fn table(points: &[Point]) -> String {
     let mut text = String::from(
-        "| stored | server | own memory a byte | at its peak | with mapped files | disk a byte | newest: p50, p99 | oldest: p50, p99 | HashKV | restart |\n\
+        "| stored | server | own memory a byte | at its peak | with mapped files | disk a byte | newest: p50, p99 | oldest: p50, p99 | HashKV | restart: cached, from the disk |\n\
          |--:|---|--:|--:|--:|--:|--:|--:|--:|--:|\n",
     );
     for point in points {
@@ -55,7 +55,8 @@ fn table(points: &[Point]) -> String {
                 of.oldest_us.p99,
                 of.hash_ms,
                 of.restart_ms
-                    .map(|ms| format!("{ms} ms"))
+                    .zip(of.cold_restart_ms)
+                    .map(|(cached, cold)| format!("{cached}, {cold} ms"))
                     .unwrap_or_default(),
             );
         }
