@@ -18,6 +18,12 @@ use super::store::Store;
 use crate::museum::{self, Bug};
 use crate::types::{LeaseId, Revision};
 
+/// Rows are sorted by so many heads at most, one after the other. What keys share beyond that is compared.
+const HEADS_MAX: usize = if cfg!(test) { 3 } else { 12 };
+
+/// So few rows stay in the processor's cache while they are compared.
+const COMPARED_ROWS_MAX: usize = if cfg!(test) { 2 } else { 16 };
+
 /// Why rows are no store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RestoreError<E> {
@@ -97,7 +103,7 @@ impl Store {
         }
         state.newest = last.0;
         let (rows, prefix_len) = unsorted.finish(&state.arena);
-        let mut newest = link(&mut state.arena, rows);
+        let mut newest = link(&mut state.arena, rows, prefix_len);
         if is_lost {
             newest.retain(|Headed { row, .. }| {
                 !row.is_tombstone() || !state.arena.previous(*row).is_none()
@@ -192,13 +198,8 @@ impl Unsorted {
 }
 
 /// Chains the rows of each key; returns the newest row of each, in key order.
-fn link(arena: &mut Arena, mut rows: Vec<Headed>) -> Vec<Headed> {
-    // Stable, hence rows of one key stay in the order of their revision.
-    rows.sort_by(|one, other| {
-        one.head
-            .cmp(&other.head)
-            .then_with(|| arena.key(one.row).cmp(arena.key(other.row)))
-    });
+fn link(arena: &mut Arena, mut rows: Vec<Headed>, prefix_len: usize) -> Vec<Headed> {
+    sort(arena, &mut rows, prefix_len, HEADS_MAX);
     // Each is the newest of its key if the next one has another.
     rows.dedup_by(|next, last| {
         let is_same = next.head == last.head && arena.key(next.row) == arena.key(last.row);
@@ -209,6 +210,28 @@ fn link(arena: &mut Arena, mut rows: Vec<Headed>) -> Vec<Headed> {
         is_same
     });
     rows
+}
+
+/// Sorts by key rows whose heads begin at `offset`, and keeps those of one key in the order of their revisions.
+///
+/// Keys of Kubernetes share much more than one head. To compare them is to look at two records, which lie anywhere; to take
+/// the next head of each is one look a row.
+fn sort(arena: &Arena, rows: &mut [Headed], offset: usize, heads_left: usize) {
+    rows.sort_by_key(|headed| headed.head);
+    let key = |headed: &Headed| arena.key(headed.row);
+    let next = offset + size_of::<u128>();
+    for equal in rows.chunk_by_mut(|one, other| one.head == other.head) {
+        if equal.len() <= COMPARED_ROWS_MAX || heads_left == 1 || key(&equal[0]).len() <= next {
+            equal.sort_by(|one, other| key(one).cmp(key(other)));
+            continue;
+        }
+        let head = equal[0].head;
+        for headed in &mut *equal {
+            *headed = Headed::new(key(headed), next, headed.main, headed.row);
+        }
+        sort(arena, equal, next, heads_left - 1);
+        equal.iter_mut().for_each(|headed| headed.head = head);
+    }
 }
 
 /// The keys whose newest row is one of those with a lease.
@@ -227,4 +250,47 @@ fn attached(
     };
     let rows = newest.iter().map(|headed| &headed.row);
     rows.filter_map(lease_of).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+    use quorate_proto::etcdserverpb as pb;
+
+    use super::*;
+
+    /// Keys of a few parts that are about as long as a head; zeros are also what pads one.
+    fn key() -> impl Strategy<Value = Vec<u8>> {
+        let part = (0..2_u8, prop_oneof![Just(16), Just(1), 14..18_usize]);
+        vec(part.prop_map(|(byte, len)| vec![byte; len]), 1..6).prop_map(|parts| parts.concat())
+    }
+
+    proptest! {
+        #[test]
+        fn keys_that_share_long_beginnings_are_restored_with_their_history(
+            keys in vec(key(), 1..40), puts in vec(any::<prop::sample::Index>(), 1..120),
+        ) {
+            let mut store = Store::new();
+            for put in &puts {
+                store.begin().put(put.get::<Vec<u8>>(&keys), b"value", LeaseId(0));
+            }
+            let rows = store.view().pin().history((0, 0), usize::MAX).expect("not replaced");
+            prop_assert_eq!(rows.len(), puts.len());
+            let rows = rows.into_iter().map(Ok::<_, Infallible>);
+            let (restored, _) = Store::restore(rows, None, None).expect("the rows of a store");
+            restored.check();
+            for revision in (1..=store.revision().0).rev().step_by(7) {
+                let all = pb::RangeRequest {
+                    key: Bytes::from_static(b"\0"),
+                    range_end: Bytes::from_static(b"\0"),
+                    revision,
+                    ..Default::default()
+                };
+                prop_assert_eq!(restored.view().range(&all), store.view().range(&all));
+            }
+        }
+    }
 }
