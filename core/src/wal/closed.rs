@@ -3,8 +3,7 @@
 use bytes::Bytes;
 use quorate_proto::raftpb::Entry;
 
-use super::frame::{self, Place};
-use super::record::{self, Content};
+use super::read::Entries;
 use super::{Options, segment};
 use crate::disk::{Disk, DiskError};
 use crate::types::Index;
@@ -35,17 +34,5 @@ pub(crate) fn closed(disk: &impl Disk, options: &Options) -> Result<Vec<Closed>,
 
 /// The entries in the content of a segment, up to the first frame that is not good; their data are slices of it.
 pub(crate) fn entries_in(content: &Bytes) -> impl Iterator<Item = Entry> {
-    let (mut offset, mut checksum) = (0, None);
-    let records = std::iter::from_fn(move || {
-        let Place::Frame { record, next } = frame::read(content, offset) else {
-            return None;
-        };
-        let (record, after) = record::decode(content.slice(record), checksum).ok()?;
-        (offset, checksum) = (next, Some(after));
-        Some(record)
-    });
-    records.filter_map(|record| match record {
-        Content::Entry(entry) => Some(entry),
-        _ => None,
-    })
+    Entries::new(content, 0, None)
 }

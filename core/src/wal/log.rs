@@ -98,7 +98,7 @@ impl Log {
 
     /// The spans from the one that holds `index` on; empty if none does.
     pub(super) fn spans_from(&self, index: Index) -> &[Span] {
-        match self.spans.partition_point(|span| span.last < index) {
+        match self.count_leading(|span| span.last < index) {
             at if self.spans.get(at).is_some_and(|span| span.first <= index) => &self.spans[at..],
             _ => &[],
         }
@@ -198,8 +198,16 @@ impl Log {
             .map(|base| base.term))
     }
 
+    /// How many spans come before the first of which this does not hold. Each new entry asks three times, about the last ones.
+    fn count_leading(&self, holds: impl Fn(&Span) -> bool) -> usize {
+        match &self.spans[..] {
+            [.., before, last] if holds(before) => self.spans.len() - usize::from(!holds(last)),
+            spans => spans.partition_point(holds),
+        }
+    }
+
     fn cut_from(&mut self, index: Index) {
-        let keep = self.spans.partition_point(|span| span.first < index);
+        let keep = self.count_leading(|span| span.first < index);
         self.spans.truncate(keep);
         if let Some(span) = self.spans.last_mut() {
             span.last = span.last.min(Index(index.0 - 1));

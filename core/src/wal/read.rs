@@ -1,5 +1,6 @@
 //! Reading entries back out of the segments, for followers that lag behind what is kept in memory.
 
+use bytes::Bytes;
 use quorate_proto::raftpb::Entry;
 
 use super::error::WalError;
@@ -67,32 +68,52 @@ fn read_span<F: DiskFile>(
     mut take: impl FnMut(Entry) -> bool,
 ) -> Result<(), WalError> {
     let content = segment.content()?;
-    let mut offset =
-        usize::try_from(span.position.offset).expect("a segment fits the address space");
-    let mut checksum = span.position.checksum;
-    loop {
-        let fault = match frame::read(&content, offset) {
-            Place::Frame { record, next } => {
-                match record::decode(content.slice(record), Some(checksum)) {
-                    Ok((content, after)) => {
-                        (offset, checksum) = (next, after);
-                        let Content::Entry(entry) = content else {
-                            continue;
-                        };
-                        let index = Index(entry.index);
-                        if index > last || (index >= first && !take(entry)) || index >= span.last {
-                            return Ok(());
-                        }
-                        continue;
-                    }
-                    Err(fault) => fault,
-                }
+    let offset = usize::try_from(span.position.offset).expect("a segment fits the address space");
+    let mut entries = Entries::new(&content, offset, Some(span.position.checksum));
+    for entry in &mut entries {
+        let index = Index(entry.index);
+        if index > last || (index >= first && !take(entry)) || index >= span.last {
+            return Ok(());
+        }
+    }
+    let expected = format!("the frames up to entry {}", span.last.0);
+    let fault = entries.fault.unwrap_or(Fault::new(expected, "no frame"));
+    Err(fault.at(&segment.path, entries.offset as u64))
+}
+
+/// The entries in the content of a segment, up to the first frame that is not good; their data are slices of it.
+pub(super) struct Entries<'a> {
+    content: &'a Bytes,
+    /// Where the next frame lies, and where the chain stands before it.
+    offset: usize,
+    checksum: Option<u32>,
+    /// What is wrong with the record that they have ended at, if there is one.
+    fault: Option<Fault>,
+}
+
+impl<'a> Entries<'a> {
+    pub(super) fn new(content: &'a Bytes, offset: usize, checksum: Option<u32>) -> Self {
+        Self {
+            content,
+            offset,
+            checksum,
+            fault: None,
+        }
+    }
+}
+
+impl Iterator for Entries<'_> {
+    type Item = Entry;
+
+    fn next(&mut self) -> Option<Entry> {
+        while let Place::Frame { record, next } = frame::read(self.content, self.offset) {
+            let decoded = record::decode(self.content.slice(record), self.checksum);
+            let (record, after) = decoded.map_err(|fault| self.fault = Some(fault)).ok()?;
+            (self.offset, self.checksum) = (next, Some(after));
+            if let Content::Entry(entry) = record {
+                return Some(entry);
             }
-            _ => Fault::new(
-                format!("the frames up to entry {}", span.last.0),
-                "no frame",
-            ),
-        };
-        return Err(fault.at(&segment.path, offset as u64));
+        }
+        None
     }
 }
