@@ -81,16 +81,31 @@ pub struct Content {
     bytes: Bytes,
     release: Option<Arc<dyn Fn() + Send + Sync>>,
     unreleased: usize,
+    fetch: Option<Arc<Fetch>>,
 }
+
+type Fetch = dyn Fn(&[u8]) + Send + Sync;
 
 impl Content {
     /// `release` gives back the memory of all of it; what is looked at again is read again.
     pub fn new(bytes: Bytes, release: impl Fn() + Send + Sync + 'static) -> Self {
         let release: Arc<dyn Fn() + Send + Sync> = Arc::new(release);
         Self {
-            bytes,
             release: Some(release),
-            unreleased: 0,
+            ..Self::from(bytes)
+        }
+    }
+
+    /// The same, of a disk that wants to hear of [`Self::fetch`].
+    pub fn with_fetch(self, fetch: impl Fn(&[u8]) + Send + Sync + 'static) -> Self {
+        let fetch: Option<Arc<Fetch>> = Some(Arc::new(fetch));
+        Self { fetch, ..self }
+    }
+
+    /// This part of it is read next, and not what lies around it. That is only advice.
+    pub fn fetch(&self, part: &[u8]) {
+        if let Some(fetch) = &self.fetch {
+            fetch(part);
         }
     }
 
@@ -123,6 +138,7 @@ impl From<Bytes> for Content {
             bytes,
             release: None,
             unreleased: 0,
+            fetch: None,
         }
     }
 }

@@ -10,7 +10,7 @@
 //!   member/wal/*.wal    OFD lock by each open file   excludes etcd, which fails on this lock
 //! ```
 
-mod lasting;
+mod mapped;
 mod shrinking;
 pub(crate) mod unreadable;
 mod zeros;
@@ -23,9 +23,10 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
-use memmap2::{Mmap, UncheckedAdvice};
+use memmap2::Mmap;
 use quorate_core::disk::{Content, Disk, DiskError, DiskErrorKind, DiskFile};
 
+pub use self::mapped::Mapped;
 use self::zeros::Placement;
 use crate::vitals::Activity;
 
@@ -127,52 +128,6 @@ impl MmapDisk {
     }
 }
 
-/// A file that is only read, wherever it lies: a backup, or the image of a member that does not run.
-#[derive(Clone, Debug)]
-pub struct Mapped {
-    /// There is no map of nothing.
-    map: Option<Arc<Mmap>>,
-}
-
-struct Owner(Arc<Mmap>);
-
-impl AsRef<[u8]> for Owner {
-    fn as_ref(&self) -> &[u8] {
-        &self.0
-    }
-}
-
-impl Mapped {
-    /// Maps all of it.
-    pub fn new(file: &File) -> io::Result<Self> {
-        if file.metadata()?.len() == 0 {
-            return Ok(Self { map: None });
-        }
-        // SAFETY: As for [`MmapFile::read`]; the caller holds a lock that a writer of such a file would have to take,
-        // and a backup is not changed while it is restored.
-        let map = unsafe { Mmap::map(file) }?;
-        Ok(Self {
-            map: Some(Arc::new(map)),
-        })
-    }
-
-    /// Its content.
-    pub fn bytes(&self) -> Bytes {
-        let owner = self.map.as_ref().map(|map| Owner(Arc::clone(map)));
-        owner.map_or_else(Bytes::new, Bytes::from_owner)
-    }
-
-    /// Gives back the memory of what was read; what is looked at again is read again.
-    pub fn release(&self) {
-        if let Some(map) = &self.map {
-            // SAFETY: The map is shared and of a file that does not change: a page that was given back comes with the
-            // same bytes.
-            let released = unsafe { map.unchecked_advise(UncheckedAdvice::DontNeed) };
-            drop(released); // It is only advice.
-        }
-    }
-}
-
 impl Disk for MmapDisk {
     type File = MmapFile;
 
@@ -253,8 +208,9 @@ impl Disk for MmapDisk {
 
     fn map(&mut self, path: &str) -> Result<Content, DiskError> {
         // Without the lock of a segment, which the log has.
-        let mapped = open_to_lock(&self.full(path)).and_then(lasting::map);
-        mapped.map_err(|error| failed("map", path, &error))
+        let mapped = open_to_lock(&self.full(path)).and_then(Mapped::lasting);
+        let mapped = mapped.map_err(|error| failed("map", path, &error))?;
+        Ok(mapped.into_content(|| {}))
     }
 
     fn rename(&mut self, from: &str, to: &str) -> Result<(), DiskError> {
@@ -329,10 +285,7 @@ impl DiskFile for MmapFile {
     fn content(&self) -> Result<Content, DiskError> {
         let mapped = Mapped::new(&self.file).map_err(|error| failed("map", &self.path, &error))?;
         let activity = self.activity.clone();
-        Ok(Content::new(mapped.bytes(), move || {
-            activity.note();
-            mapped.release();
-        }))
+        Ok(mapped.into_content(move || activity.note()))
     }
 
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {

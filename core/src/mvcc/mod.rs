@@ -15,7 +15,7 @@
 //! A row is the encoded `mvccpb.KeyValue` that etcd would keep, made once: the answers to ranges, the events of
 //! watches, the database image and `HashKV` are views of these bytes. A [`Packer`] makes long ones shorter, whenever its
 //! driver calls it; a reader opens those that it needs, without the lock, and gets the same bytes. Long values that a
-//! member begins with are borrowed from its files until then, and those that do not compress are for good ([`loans`]).
+//! member begins with are borrowed from its files until then, and those that do not compress are for good (`loans`).
 //!
 //! Unit tests run with tiny chunks, leaves, segments and slices, so that short tests cross every boundary.
 

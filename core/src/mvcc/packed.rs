@@ -124,8 +124,11 @@ impl Stored {
         }
     }
 
-    /// The message.
+    /// The message, for who wants this one. Who goes through many opens or appends them, and gains by what a disk reads ahead.
     pub(super) fn decode(self) -> KeyValue {
+        if let Some(Base::Borrowed { value, source }) = self.base.as_deref() {
+            source.fetch(value);
+        }
         record::decode(self.open())
     }
 

@@ -37,6 +37,13 @@ impl Source {
         })
     }
 
+    /// This value of it is read next, and not those around it.
+    pub(super) fn fetch(&self, value: &[u8]) {
+        if let Some(content) = &self.content {
+            content.fetch(value);
+        }
+    }
+
     /// Gives back the memory of what was read.
     pub(crate) fn release(&self) {
         if let Some(mut content) = self.content.clone() {

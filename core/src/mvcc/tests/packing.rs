@@ -135,6 +135,21 @@ fn a_restored_store_borrows_long_values_until_they_are_differences() {
 }
 
 #[test]
+fn a_get_fetches_its_borrowed_value_alone_and_a_walk_lets_the_disk_read_ahead() {
+    let fetched = Arc::new(AtomicUsize::new(0));
+    let counted = Arc::clone(&fetched);
+    let fetch = move |part: &[u8]| _ = counted.fetch_add(part.len(), Ordering::Relaxed);
+    let content = Content::from(Bytes::new()).with_fetch(fetch);
+    let store = restored(&updated(), &Source::new("file", Some(content)));
+    assert_eq!(rows(&store).len(), KEYS * VERSIONS);
+    let mut all = store.view().list(&range(b"\0", b"\0")).expect("readable");
+    all.write(&mut Vec::new(), usize::MAX);
+    assert_eq!(fetched.load(Ordering::Relaxed), 0);
+    let found = store.view().range(&range(b"00", b"")).expect("readable");
+    assert_eq!(fetched.load(Ordering::Relaxed), found.kvs[0].value.len());
+}
+
+#[test]
 fn the_file_goes_also_where_values_are_few_do_not_compress_or_have_moved() {
     let mut store = Store::new();
     for key in 0..30 {

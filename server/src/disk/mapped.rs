@@ -1,0 +1,160 @@
+//! Maps of files that are written no more, and what the system is told of how they are read.
+
+use std::fs::File;
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use memmap2::{Advice, Mmap, UncheckedAdvice};
+use quorate_core::disk::Content;
+
+use super::shrinking;
+
+/// Only of a longer file, as no segment of the log is, a descriptor is kept to free it in steps: there may be hundreds.
+const SMALL_BYTES: u64 = if cfg!(test) { 8192 } else { 128 << 20 };
+
+/// A file that is only read, wherever it lies: a backup, or the image of a member that does not run.
+#[derive(Clone, Debug)]
+pub struct Mapped {
+    /// There is no map of nothing.
+    map: Option<Arc<Mmap>>,
+    /// Dropped after the map, since a file that is mapped does not shrink.
+    _file: Option<Arc<Closing>>,
+}
+
+#[derive(Debug)]
+struct Closing(Option<File>);
+
+impl Drop for Closing {
+    fn drop(&mut self) {
+        if let Some(file) = self.0.take() {
+            shrinking::close(file);
+        }
+    }
+}
+
+impl AsRef<[u8]> for Mapped {
+    fn as_ref(&self) -> &[u8] {
+        self.map.as_ref().map_or(&[], |map| map)
+    }
+}
+
+impl Mapped {
+    /// Maps all of it.
+    pub fn new(file: &File) -> io::Result<Self> {
+        let map = match file.metadata()?.len() {
+            0 => None,
+            // SAFETY: As for [`super::MmapFile::read`]; the caller holds a lock that a writer of such a file would have to
+            // take, and a backup is not changed while it is restored.
+            _ => Some(Arc::new(unsafe { Mmap::map(file) }?)),
+        };
+        Ok(Self { map, _file: None })
+    }
+
+    /// A map that may outlast the name of its file, whose space is then freed with it: in steps, if it is large.
+    pub(super) fn lasting(file: File) -> io::Result<Self> {
+        let mapped = Self::new(&file)?;
+        let is_large = mapped.as_ref().len() as u64 > SMALL_BYTES;
+        let _file = is_large.then(|| Arc::new(Closing(Some(file))));
+        Ok(Self { _file, ..mapped })
+    }
+
+    /// Its content.
+    pub fn bytes(&self) -> Bytes {
+        Bytes::from_owner(self.clone())
+    }
+
+    /// Gives back the memory of what was read; what is looked at again is read again.
+    pub fn release(&self) {
+        if let Some(map) = &self.map {
+            // SAFETY: The map is shared and of a file that does not change: a page that was given back comes with the
+            // same bytes.
+            let released = unsafe { map.unchecked_advise(UncheckedAdvice::DontNeed) };
+            drop(released); // It is only advice.
+        }
+    }
+
+    /// Its content as the core takes it; `on_release` hears whenever that gives memory back.
+    pub(super) fn into_content(self, on_release: impl Fn() + Send + Sync + 'static) -> Content {
+        let released = self.clone();
+        let release = move || {
+            on_release();
+            released.release();
+        };
+        Content::new(self.bytes(), release).with_fetch(move |part| self.fetch(part))
+    }
+
+    /// Has just this part read. For a page that it misses, the system would read all around it: half a megabyte or more.
+    fn fetch(&self, part: &[u8]) {
+        if let Some(map) = &self.map
+            && let Some(offset) = part.first().and_then(|first| map.element_offset(first))
+        {
+            let fetched = map.advise_range(Advice::WillNeed, offset, part.len());
+            drop(fetched); // It is only advice.
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::OpenOptionsExt as _;
+    use std::time::{Duration, Instant};
+
+    use tempfile::NamedTempFile;
+
+    use super::*;
+
+    fn file_of(bytes: usize) -> NamedTempFile {
+        let file = NamedTempFile::new().expect("there is room");
+        std::fs::write(&file, vec![7; bytes]).expect("there is room");
+        file
+    }
+
+    /// How many pages of a map are in the system's cache.
+    fn cached_pages(map: &[u8]) -> usize {
+        let mut pages = vec![0_u8; map.len().div_ceil(4096)];
+        let start = map.as_ptr().cast_mut().cast();
+        // SAFETY: The call writes a byte for each page of the map, and no page is shorter than was reckoned with.
+        let asked = unsafe { libc::mincore(start, map.len(), pages.as_mut_ptr().cast()) };
+        assert_eq!(asked, 0, "{}", io::Error::last_os_error());
+        pages.iter().filter(|page| *page & 1 == 1).count()
+    }
+
+    #[test]
+    fn a_part_that_is_fetched_is_read_without_its_surroundings() {
+        let file = file_of(4 << 20).into_file();
+        file.sync_all().expect("it is a file");
+        rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed).expect("it is a file");
+        let mapped = Mapped::new(&file).expect("it is a file");
+        let content = mapped.into_content(|| {});
+        let before = cached_pages(content.bytes());
+        let part = &content.bytes()[2_000_000..2_015_000];
+        content.fetch(part);
+        content.fetch(b"what lies elsewhere");
+        assert!(part.iter().all(|byte| *byte == 7));
+        let after = cached_pages(content.bytes());
+        assert!(after <= before + 5, "{before} pages, then {after}");
+    }
+
+    #[test]
+    fn a_large_file_without_a_name_shrinks_when_its_last_value_goes() {
+        let length = 10 * SMALL_BYTES;
+        let (file, path) = file_of(length as usize).into_parts();
+        // The one kind of descriptor that does not count as a reader.
+        let mut options = File::options();
+        let seen = options.read(true).custom_flags(libc::O_PATH).open(&path);
+        let seen = seen.expect("it is there");
+        let length_now = || seen.metadata().expect("it is open").len();
+        let content = Mapped::lasting(file).expect("it is a file");
+        let value = content.into_content(|| {}).bytes().slice(70_000..);
+        drop(path);
+        assert_eq!(length_now(), length);
+        assert!(value.iter().all(|byte| *byte == 7));
+        drop(value);
+        let end = Instant::now() + Duration::from_secs(60);
+        while length_now() > SMALL_BYTES {
+            assert!(Instant::now() < end, "it is as long as it was");
+            std::thread::sleep(Duration::from_millis(1));
+        }
+    }
+}
