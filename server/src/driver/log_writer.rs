@@ -71,7 +71,6 @@ impl<D: SharedDisk> Writer<D> {
     ) -> Self {
         replica.set_stopwatch(since_first_asked);
         replica.purge_aside();
-        // The next segment is ordered after the first batch: until then the processor is for the replay.
         Self {
             replica,
             inbox,
@@ -142,8 +141,11 @@ impl<D: SharedDisk> Writer<D> {
         }
     }
 
+    /// Without a leader nothing is written but votes, and processor and disk are for the replay and the election.
     fn order_segment(&mut self) {
-        if let Some(order) = self.replica.needs_segment() {
+        if self.state.leader().is_some()
+            && let Some(order) = self.replica.needs_segment()
+        {
             self.segments.order(order);
         }
     }
@@ -155,4 +157,54 @@ pub(super) fn give_up(error: &WalError) -> ! {
         error,
     );
     host::exit(1);
+}
+
+#[cfg(all(test, not(madsim)))]
+mod tests {
+    use quorate_core::boundary::Write;
+    use quorate_core::node::Status;
+    use quorate_core::replica::{self, Opened};
+    use quorate_core::types::ClusterId;
+    use quorate_core::wal::{Metadata, Options};
+    use quorate_proto::raftpb::Entry;
+    use tokio::sync::mpsc::unbounded_channel;
+
+    use super::*;
+    use crate::disk::MmapDisk;
+    use crate::event_loop::tests::{MEMBER, state};
+    use crate::state::Limits;
+
+    const METADATA: Metadata = Metadata {
+        member: MEMBER,
+        cluster: ClusterId(0x88),
+    };
+
+    #[test]
+    fn the_next_segment_is_filled_only_when_there_is_a_leader() {
+        for leader in [None, Some(MEMBER)] {
+            let directory = tempfile::tempdir().expect("there is room");
+            let disk = MmapDisk::open(directory.path()).expect("it is ours");
+            let options = Options {
+                segment_bytes: 16 << 10,
+                ..Options::default()
+            };
+            let Ok(Opened::Empty(vacant)) = replica::open(disk.clone(), options) else {
+                panic!("the directory is new")
+            };
+            let replica = vacant.begin(METADATA).expect("there is room");
+            let state = state(Limits::default());
+            state.publish(Status {
+                leader,
+                ..Status::clone(&state.status())
+            });
+            let copies = unbounded_channel().0;
+            let mut writer = Writer::new(replica, disk, Arc::default(), state, copies);
+            writer.work(&mut vec![Work::Append(Write {
+                entries: vec![Entry::normal(1, 1, vec![7; 8 << 10].into())],
+                ..Write::default()
+            })]);
+            let is_left_to_order = writer.replica.needs_segment().is_some();
+            assert_eq!(is_left_to_order, leader.is_none());
+        }
+    }
 }
