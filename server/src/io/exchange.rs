@@ -15,6 +15,7 @@ use http_body::{Body as _, Frame};
 use tonic::Status;
 use tonic::body::Body;
 
+use crate::services::framing::trailers;
 use crate::services::unary::Reply;
 
 /// The body of a request. The client may send as much again as was read.
@@ -75,18 +76,13 @@ pub(super) async fn run<F: Future<Output = Reply>>(
 
 /// The message waits in the connection if the client does not take it yet, and keeps its stream open.
 fn send_message(respond: &mut SendResponse<Bytes>, framed: Bytes) -> Result<(), h2::Error> {
-    let only = |name, value| {
-        let mut headers = HeaderMap::with_capacity(1);
-        headers.insert(name, value);
-        headers
-    };
     let mut head = Response::new(());
     let grpc = const { HeaderValue::from_static("application/grpc") };
-    *head.headers_mut() = only(CONTENT_TYPE, grpc);
+    *head.headers_mut() = HeaderMap::with_capacity(1);
+    head.headers_mut().insert(CONTENT_TYPE, grpc);
     let mut stream = respond.send_response(head, false)?;
     stream.send_data(framed, false)?;
-    let ok = const { HeaderValue::from_static("0") };
-    stream.send_trailers(only(Status::GRPC_STATUS, ok))
+    stream.send_trailers(trailers(None))
 }
 
 /// Reads the body no faster than the client takes it.

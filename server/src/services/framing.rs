@@ -1,8 +1,6 @@
 //! What stands before and after the messages of an answer that is not written by the stubs.
 
-use bytes::Bytes;
 use http::{HeaderMap, HeaderValue};
-use http_body::Frame;
 use quorate_net::grpc::messages::FRAME_HEADER_BYTES;
 use tonic::Status;
 
@@ -17,13 +15,13 @@ pub(super) fn prefix(len: usize) -> Result<[u8; FRAME_HEADER_BYTES], Status> {
 }
 
 /// Says how a call has ended.
-pub(super) fn trailers(failure: Option<&Status>) -> Frame<Bytes> {
+pub(crate) fn trailers(failure: Option<&Status>) -> HeaderMap {
     let mut trailers = HeaderMap::with_capacity(1);
     match failure {
-        None => _ = trailers.insert(Status::GRPC_STATUS, HeaderValue::from_static("0")),
+        None => _ = trailers.insert(Status::GRPC_STATUS, const { HeaderValue::from_static("0") }),
         Some(status) => status
             .add_header(&mut trailers)
             .expect("a status is made of what headers may hold"),
     }
-    Frame::trailers(trailers)
+    trailers
 }

@@ -11,7 +11,7 @@ mod cluster;
 mod concurrency;
 mod downgrade;
 mod forward;
-mod framing;
+pub(crate) mod framing;
 mod health;
 mod image;
 mod kv;

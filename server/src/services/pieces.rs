@@ -189,7 +189,7 @@ impl http_body::Body for Pieces {
                 end => {
                     this.messages = None;
                     let failure = end.and_then(Result::err);
-                    return Poll::Ready(Some(Ok(trailers(failure.as_ref()))));
+                    return Poll::Ready(Some(Ok(Frame::trailers(trailers(failure.as_ref())))));
                 }
             }
         }

@@ -207,9 +207,9 @@ impl<A: Message + Unpin> http_body::Body for Single<A> {
         let (frame, next) = match &*self {
             Self::Message(message) => match encode(message) {
                 Ok(framed) => (Frame::data(framed), Self::Trailers),
-                Err(refused) => (trailers(Some(&refused)), Self::End),
+                Err(refused) => (Frame::trailers(trailers(Some(&refused))), Self::End),
             },
-            Self::Trailers => (trailers(None), Self::End),
+            Self::Trailers => (Frame::trailers(trailers(None)), Self::End),
             Self::End => return Poll::Ready(None),
         };
         *self = next;
@@ -299,7 +299,7 @@ mod tests {
         bodies.extend((0..=good.len()).map(|end| good[..end].to_vec()));
         let endings: [fn() -> _; 3] = [
             || None,
-            || Some(Ok(trailers(None))),
+            || Some(Ok(Frame::trailers(trailers(None)))),
             || Some(Err(Status::unavailable("cut off"))),
         ];
         for bytes in &bodies {
@@ -314,7 +314,11 @@ mod tests {
                 let direct = match range(Arc::clone(&services), Box::new(request())).await {
                     Reply::Whole(response) => response,
                     Reply::Message(framed) => {
-                        let body = body(&framed, framed.len(), Some(Ok(trailers(None))));
+                        let body = body(
+                            &framed,
+                            framed.len(),
+                            Some(Ok(Frame::trailers(trailers(None)))),
+                        );
                         let head = Response::builder().header(CONTENT_TYPE, "application/grpc");
                         head.body(body).unwrap()
                     }
