@@ -14,7 +14,11 @@
 //! writes wait for, it goes first, too ([`HURRY`]), where it may.
 //!
 //! A higher priority is a larger share, not an earlier one: since Linux 6.6 who runs may end its slice of time first. Since
-//! 6.12 who asks for shorter slices is let in at once, which needs no right.
+//! 6.12 who asks for shorter slices is let in at once, which needs no right. But a slice that is over may run on until the
+//! kernel's next tick, up to 4 ms later. Threads that strangers can keep busy end theirs themselves ([`give_way`]).
+
+use std::cell::Cell;
+use std::time::{Duration, Instant};
 
 use quorate_core::mvcc::Hurry;
 
@@ -27,6 +31,34 @@ pub(crate) enum Rank {
     Usual,
     /// Long work: checkpoints and backups, large ranges and answers, hashes of passwords and of the store.
     Background,
+}
+
+/// Who gives way loses the rest of its slice: more often, connections would hardly come in while processors are short.
+const RUN_MAX: Duration = Duration::from_micros(200);
+
+/// After a piece of work: lets threads go that wait for this processor, unless it has just done so. Whether it did.
+pub(crate) fn give_way() -> bool {
+    thread_local! {
+        static LAST: Cell<Option<Instant>> = const { Cell::new(None) };
+    }
+    let is_due = !cfg!(madsim) && LAST.get().is_none_or(|last| last.elapsed() >= RUN_MAX);
+    if is_due {
+        std::thread::yield_now();
+        LAST.set(Some(Instant::now()));
+    }
+    is_due
+}
+
+/// Gives way whenever this has done what it can.
+#[cfg(not(madsim))]
+pub(crate) async fn giving_way<F: Future>(work: F) -> F::Output {
+    let mut work = std::pin::pin!(work);
+    std::future::poll_fn(|context| {
+        let polled = work.as_mut().poll(context);
+        give_way();
+        polled
+    })
+    .await
 }
 
 /// For the store: what its readers do around each hold of its lock.
@@ -231,5 +263,20 @@ mod linux {
             let is_known = usual > Duration::ZERO;
             assert!(!is_known || (first < usual && background < usual));
         }
+    }
+}
+
+#[cfg(all(test, not(madsim)))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_thread_gives_way_again_and_again_but_not_all_the_time() {
+        const TIMES: u32 = 5;
+        let began = Instant::now();
+        for _ in 0..=TIMES {
+            while !give_way() {}
+        }
+        assert!(began.elapsed() >= RUN_MAX * TIMES);
     }
 }

@@ -23,7 +23,7 @@ use tracing::{debug, warn};
 use super::{Entry, Opening, Traffic, Visitor, enter};
 use crate::event_loop::Session;
 use crate::host::Runtime;
-use crate::rank::Rank;
+use crate::rank::{Rank, giving_way};
 
 /// Connections on their way to the thread.
 const WAITING_MAX: usize = 256;
@@ -88,7 +88,7 @@ async fn run(mut pending: mpsc::Receiver<Pending>, entries: Vec<Entry>) {
         let (entries, permits) = (Arc::clone(&entries), Arc::clone(&permits));
         tokio::spawn(async move {
             let remote = pending.remote;
-            if let Err(error) = open(pending, &entries, &permits).await {
+            if let Err(error) = giving_way(open(pending, &entries, &permits)).await {
                 log_rejected(remote, &error);
             }
         });

@@ -12,6 +12,7 @@ use crate::client_security::ClientSide;
 use crate::io::handshakes::{Gate, Handshakes};
 use crate::io::{Entry, Traffic, assign};
 use crate::log::lines;
+use crate::rank::give_way;
 use crate::start_error::StartError;
 
 /// After an accept that failed, most likely since there are no file descriptors left.
@@ -113,5 +114,6 @@ async fn accept_forever(listener: Listener, traffic: Traffic, door: Door) {
                 tokio::time::sleep(ACCEPT_PAUSE).await;
             }
         }
+        give_way();
     }
 }
