@@ -29,6 +29,9 @@ const WAITING_BYTES_MAX: usize = 256 * 1024;
 /// Bytes that are read at once: what is read is worked off before anybody looks whose turn it is.
 const READ_BYTES_MAX: usize = 16 * 1024;
 
+/// Of those, so many are passed on at once in a slice of a turn: they may be a dozen calls.
+const SLICE_BYTES_MAX: usize = 1024;
+
 /// A buffer that grew beyond this is given back when it is empty.
 const BUFFER_KEPT_MAX: usize = 64 * 1024;
 
@@ -182,7 +185,7 @@ impl Heard {
 pub(crate) struct Coalesced {
     event_loop: EventLoop,
     socket: Arc<Socket>,
-    /// Bytes read ahead, to tell HTTP/2 from HTTP/1.
+    /// Bytes read ahead: to tell HTTP/2 from HTTP/1, or beyond what a slice takes.
     read_ahead: Bytes,
     /// Whether its bytes are those of a gRPC client, which are counted.
     is_grpc: bool,
@@ -237,8 +240,9 @@ impl Coalesced {
     }
 
     /// Begins anew with what was read to tell one protocol from the other.
-    pub(crate) fn reread(mut self, read_ahead: Bytes, is_grpc: bool) -> Self {
-        (self.read_ahead, self.is_grpc) = (read_ahead, is_grpc);
+    pub(crate) fn reread(mut self, first: Bytes, is_grpc: bool) -> Self {
+        self.read_ahead = [first, self.read_ahead].concat().into();
+        self.is_grpc = is_grpc;
         self
     }
 
@@ -280,6 +284,14 @@ impl Coalesced {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 other => _ = other?,
             }
+        }
+    }
+
+    /// How many of the bytes that were read are passed on now.
+    fn passed_on(&self, length: usize) -> usize {
+        match self.event_loop.local().turns.is_slice() {
+            true => length.min(SLICE_BYTES_MAX),
+            false => length,
         }
     }
 
@@ -327,7 +339,10 @@ impl AsyncRead for Coalesced {
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         if !self.read_ahead.is_empty() {
-            let length = self.read_ahead.len().min(into.remaining());
+            if turn::is_over(&self.event_loop, context) {
+                return Poll::Pending;
+            }
+            let length = self.passed_on(self.read_ahead.len().min(into.remaining()));
             into.put_slice(&self.read_ahead.split_to(length));
             self.count(|thread| &thread.client_received_bytes, length);
             return Poll::Ready(Ok(()));
@@ -352,9 +367,11 @@ impl AsyncRead for Coalesced {
         }
         let length = read?;
         self.heard.note();
-        into.advance(length);
         clients::count_received(length);
-        self.count(|thread| &thread.client_received_bytes, length);
+        let passed = self.passed_on(length);
+        self.read_ahead = Bytes::copy_from_slice(&some[passed..length]);
+        into.advance(passed);
+        self.count(|thread| &thread.client_received_bytes, passed);
         Poll::Ready(Ok(()))
     }
 }

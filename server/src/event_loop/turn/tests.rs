@@ -7,6 +7,7 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use quorate_core::boundary::Request;
 
+use super::super::Coalesced;
 use super::super::tests::event_loop;
 use super::*;
 
@@ -260,6 +261,35 @@ async fn a_busy_connection_works_in_slices_while_a_modest_one_is_there() {
         after_calls(event_loop.clone(), 1, async {}).await;
         work_for(quiet);
         assert_eq!(beside_a_busy_one(&event_loop).await, (longest, false));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn beside_a_modest_connection_a_busy_one_gets_what_it_has_sent_in_small_pieces() {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    let sent: Vec<u8> = (0..10_000_u32).map(|number| (number % 251) as u8).collect();
+    for (has_company, longest) in [(true, 1024), (false, sent.len())] {
+        let event_loop = event_loop();
+        if has_company {
+            after_calls(event_loop.clone(), 1, async {}).await;
+        }
+        let (mut client, stream) = tokio::net::UnixStream::pair().expect("there are descriptors");
+        client.write_all(&sent).await.expect("there is room");
+        drop(client);
+        let stream = quorate_net::rt::Stream::Unix(stream);
+        let mut socket = Coalesced::new(event_loop.clone(), stream, None);
+        let read = after_calls(event_loop, 100, async {
+            let (mut pieces, mut room) = (Vec::new(), vec![0; 1 << 16]);
+            let first = socket.read(&mut room).await.expect("it was sent");
+            let mut socket = socket.reread(room[..first].to_vec().into(), true);
+            while let length @ 1.. = socket.read(&mut room).await.expect("it ends well") {
+                pieces.push(room[..length].to_vec());
+            }
+            pieces
+        });
+        let pieces = read.await;
+        assert_eq!(pieces.iter().map(Vec::len).max(), Some(longest));
+        assert!(pieces.concat() == sent);
     }
 }
 
