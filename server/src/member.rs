@@ -466,7 +466,7 @@ fn limits(config: &Config) -> Limits {
     }
 }
 
-fn node_config(
+pub(crate) fn node_config(
     config: &Config,
     tuning: Tuning,
     metadata: Metadata,

@@ -10,6 +10,8 @@ pub(crate) mod peers;
 mod segments;
 pub(crate) mod snapshots;
 pub(crate) mod stepwise;
+#[cfg(all(test, not(madsim)))]
+mod tests;
 pub mod tickets;
 
 pub use crate::{clock, queue};

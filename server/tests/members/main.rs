@@ -18,6 +18,7 @@ mod forced;
 mod gateway;
 mod grpc_proxy;
 mod headers;
+mod lending;
 mod log_entries;
 mod logs;
 mod monitoring;

@@ -1,0 +1,118 @@
+//! The consensus thread, driven by hand.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_core::boundary::{Input, Request, RequestIds};
+use quorate_core::checkpoint::MemberRecord;
+use quorate_core::node::{Node, Recovered};
+use quorate_core::replica::Work;
+use quorate_core::types::{ClusterId, MemberId, Ticket};
+use quorate_core::wal::Metadata;
+use quorate_net::peer::{Identity, Transport, Wire};
+use quorate_proto::etcdserverpb as pb;
+use quorate_proto::raftpb::{Message, MessageType};
+use tokio::sync::mpsc::unbounded_channel;
+
+use super::consensus::{Consensus, Exits};
+use super::peers::Peers;
+use crate::bootstrap::lease_config;
+use crate::clock::Clock;
+use crate::config::{Outcome, parse};
+use crate::event_loop::tests::{MEMBER, state};
+use crate::host::Worker as _;
+use crate::member::{Tuning, node_config};
+use crate::state::{Limits, ServerState};
+
+const LEADER: MemberId = MemberId(2);
+
+const METADATA: Metadata = Metadata {
+    member: MEMBER,
+    cluster: ClusterId(0x88),
+};
+
+/// One of three members, which has heard of its leader. The others have no addresses, so its proposals stay open.
+fn follower(state: &Arc<ServerState>) -> Consensus {
+    let Outcome::Run(mut config) = parse(&[], &[]) else {
+        panic!("the defaults are legal")
+    };
+    // However slow the machine is, the leader is not given up.
+    config.heartbeat_interval = Duration::from_secs(3600);
+    let members = [MEMBER, LEADER, MemberId(3)].map(|id| MemberRecord {
+        id,
+        ..MemberRecord::default()
+    });
+    let recovered = Recovered::fresh(&members, lease_config(&config));
+    let ids = RequestIds::new(MEMBER, 0, 0, 1);
+    let config = node_config(&config, Tuning::default(), METADATA, ids);
+    let clock = Clock::start();
+    let identity = Identity {
+        member: MEMBER,
+        cluster: METADATA.cluster,
+        peer_urls: Vec::new(),
+        process: 1,
+    };
+    let runtime = tokio::runtime::Handle::current();
+    let transport = Transport::new(identity, Wire::new(Duration::ZERO), runtime, drop);
+    let exits = Exits {
+        mailboxes: vec![Arc::default()],
+        log: Arc::default(),
+        checkpoints: Arc::default(),
+        peers: Peers::new(Arc::new(transport)),
+        comparisons: unbounded_channel().0,
+        stop: unbounded_channel().0,
+    };
+    let log = Arc::clone(&exits.log);
+    let node = Node::patient(config, recovered, clock.now());
+    let mut consensus = Consensus::new(node, clock, Arc::clone(state), exits);
+    let message = Message {
+        r#type: MessageType::MsgHeartbeat.into(),
+        from: LEADER.0,
+        to: MEMBER.0,
+        term: 2,
+        ..Message::default()
+    };
+    consensus.work(&mut vec![Input::Receive {
+        from: LEADER,
+        message,
+    }]);
+    while !log.is_empty() {
+        let mut work = Vec::new();
+        log.take(&mut work, None);
+        let written = work.into_iter().filter_map(|work| match work {
+            Work::Append(write) => Some(Input::Written(write.number)),
+            _ => None,
+        });
+        consensus.work(&mut written.collect());
+    }
+    consensus
+}
+
+#[tokio::test]
+async fn a_proposal_waits_for_others_while_many_are_open_but_not_for_ever() {
+    let state = state(Limits::default());
+    let mut consensus = follower(&state);
+    let propose = |id| {
+        let request = pb::InternalRaftRequest {
+            id,
+            put: Some(pb::PutRequest::default()),
+            ..Default::default()
+        };
+        Input::Request {
+            ticket: Ticket(id),
+            request: Request::Propose(prost::Message::encode_to_vec(&request).into()),
+        }
+    };
+    let before = state.status().proposals_pending;
+    let open = || state.status().proposals_pending - before;
+    consensus.work(&mut (1_000..1_100).map(propose).collect());
+    assert_eq!(open(), 100);
+    let tick = consensus.deadline().expect("time goes on");
+    consensus.work(&mut vec![propose(2_000)]);
+    assert_eq!(open(), 100);
+    let due = consensus.deadline().expect("it is not forgotten");
+    assert!(due < tick);
+    tokio::time::sleep_until(due.into()).await;
+    consensus.work(&mut Vec::new());
+    assert_eq!(open(), 101);
+}
