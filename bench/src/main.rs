@@ -5,7 +5,7 @@
 //! after a move from one to the other (`migrate`), what hostile clients do to them (`hostile`) and
 //! what they permit to which user (`auth-matrix`), what a byte costs them (`memory`), what one greedy client costs the
 //! others (`greedy`), and how long a put waits beside long work (`pauses`). The other server is the measure;
-//! only `kubernetes` also expects numbers.
+//! only `kubernetes` also expects numbers. `floor` shows what the machine leaves to any server.
 
 mod closed_output;
 mod cluster;
@@ -14,6 +14,7 @@ mod cores;
 mod differential;
 mod encodings;
 mod fleet;
+mod floor;
 mod hostile;
 mod http2;
 mod kill;
@@ -22,8 +23,10 @@ mod lifecycle;
 mod memory;
 mod migrate;
 mod pauses;
+mod quantile;
 mod recorded;
 mod security;
+mod stops;
 mod tls;
 
 use std::process::ExitCode;
@@ -56,6 +59,8 @@ enum Command {
     Greedy(compare::greedy::Options),
     /// Measures the longest wait of a put while the server lists, hashes, saves or compacts all that it holds.
     Pauses(pauses::Options),
+    /// Measures what no server gets below on this machine: a sync, a put that is nothing else, and standstills.
+    Floor(floor::Options),
     /// Loads one running server with the cheap client and prints what it took.
     Load(compare::load::Options),
     /// Kills and pauses the members of a cluster under load and checks what its clients saw.
@@ -88,6 +93,7 @@ async fn run() -> ExitCode {
         Command::Kubernetes(options) => kubernetes::run(&options).await,
         Command::Greedy(options) => compare::greedy::run(&options).await,
         Command::Pauses(options) => pauses::run(&options),
+        Command::Floor(options) => floor::run(&options),
         Command::Load(options) => compare::load::run(&options),
         Command::Kill(options) => kill::run(options).await,
         Command::Lifecycle(options) => lifecycle::run(options).await,

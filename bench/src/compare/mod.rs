@@ -257,15 +257,20 @@ async fn compare_tasks(
     rows: &mut Vec<Row>,
 ) -> Result<(), String> {
     let mut figures = [Vec::new(), Vec::new()];
+    let mut cores = [Vec::new(), Vec::new()];
     let duration = Duration::from_secs(options.seconds);
     for _ in 0..options.rounds {
-        for (of, subject) in figures.iter_mut().zip([ours, etcd]) {
-            let cpu = subject.cpu_seconds();
+        for (side, subject) in [ours, etcd].into_iter().enumerate() {
+            let (cpu, own) = (subject.cpu_seconds(), process::thread_cpu_seconds());
             let latency = load(subject, duration).await?;
-            of.push(figures_of(&latency, duration, subject.cpu_seconds() - cpu));
+            cores[side].push((process::thread_cpu_seconds() - own) / duration.as_secs_f64());
+            figures[side].push(figures_of(&latency, duration, subject.cpu_seconds() - cpu));
         }
     }
     push_rows(what, &figures, rows);
+    // Near one, the rate is all that this thread can ask for.
+    let what = format!("{what}: the client's thread");
+    eprintln!("{}", Row::of_rounds(what, "cores", cores, false));
     Ok(())
 }
 

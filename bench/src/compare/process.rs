@@ -20,6 +20,13 @@ pub(crate) fn cpu_seconds(process: u32) -> f64 {
     (ticks(11) + ticks(12)) / TICKS_PER_SECOND
 }
 
+/// Seconds of CPU that the calling thread has used.
+pub(crate) fn thread_cpu_seconds() -> f64 {
+    let times = fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
+    let nanoseconds = times.split(' ').next().and_then(|time| time.parse().ok());
+    nanoseconds.unwrap_or(0.0) / 1e9
+}
+
 /// From now on only memory counts that is held from now on.
 pub(crate) fn forget_peak(process: u32) {
     // Where the kernel has no such switch, the peak is that of the process's whole life.

@@ -1,18 +1,9 @@
-//! Percentiles, and events brought together with the writes that they tell of.
+//! Events brought together with the writes that they tell of.
 
 use std::time::{Duration, Instant};
 
 use super::watcher::Arrival;
 use super::writer::Write;
-
-/// The least time within which at least this part of all was done, in milliseconds; that of nothing is 0.
-pub(super) fn quantile_ms(times: impl Iterator<Item = Duration>, part: f64) -> f64 {
-    let mut times: Vec<_> = times.collect();
-    times.sort_unstable();
-    let rank = (times.len() as f64 * part).ceil() as usize;
-    let time = times.get(rank.saturating_sub(1));
-    time.map_or(0.0, |time| time.as_secs_f64() * 1000.0)
-}
 
 /// How long after each commit the last watcher knew of it. Its first sign counts as the commit: the answer to the writer, or
 /// an event. Every watcher must have seen every write once, in order.
@@ -60,16 +51,6 @@ mod tests {
 
     fn ms(ms: u64) -> Duration {
         Duration::from_millis(ms)
-    }
-
-    #[test]
-    fn a_quantile_is_a_time_within_which_that_part_was_done() {
-        let hundred = || (1..=100).rev().map(ms);
-        assert_eq!(quantile_ms(hundred(), 0.99), 99.0);
-        assert_eq!(quantile_ms(hundred(), 0.999), 100.0);
-        assert_eq!(quantile_ms(hundred(), 0.5), 50.0);
-        assert_eq!(quantile_ms([ms(7)].into_iter(), 0.01), 7.0);
-        assert_eq!(quantile_ms(std::iter::empty(), 0.99), 0.0);
     }
 
     #[test]

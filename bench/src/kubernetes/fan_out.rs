@@ -2,12 +2,13 @@
 
 use std::time::{Duration, Instant};
 
-use super::delays::{from_commit_to_last, quantile_ms};
+use super::delays::from_commit_to_last;
 use super::report::{Figure, Target};
 use super::server::Server;
 use super::watcher::{Last, Watcher};
 use super::writer::{Pace, Writer};
 use super::{Bench, OBJECTS, PODS, Scale};
+use crate::quantile::quantile_ms;
 
 /// Pods of 15 KB, updated in turn.
 const COUNT: u64 = 2_000;

@@ -2,12 +2,12 @@
 
 use std::time::{Duration, Instant};
 
-use super::delays::quantile_ms;
 use super::report::{Figure, Target};
 use super::server::Server;
 use super::watcher::{Last, Watcher};
 use super::writer::{Pace, Writer};
 use super::{Bench, NODE_LEASES, OBJECTS, Scale};
+use crate::quantile::quantile_ms;
 
 /// Nodes, and how many of them write in a second.
 const NODES: [(usize, u32); 2] = [(5_000, 500), (15_000, 1_500)];

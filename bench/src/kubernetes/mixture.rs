@@ -8,11 +8,11 @@ use quorate_proto::etcdserverpb as pb;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-use super::delays::quantile_ms;
 use super::report::{Figure, Target};
 use super::server::{Server, decode, encode};
 use super::{Bench, OBJECTS, Scale, requests};
 use crate::http2::{Connection, Method, What};
+use crate::quantile::quantile_ms;
 
 const CLIENTS: usize = 20;
 /// Objects of a client on average; a list asks for as many at once.

@@ -26,6 +26,7 @@ use clap::{Args, ValueEnum};
 use crate::compare::process::cpu_seconds;
 use crate::memory;
 use crate::memory::objects::Objects;
+pub(crate) use report::Spread;
 use report::{Figure, Row, Target, number, table};
 use server::Server;
 

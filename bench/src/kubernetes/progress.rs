@@ -4,13 +4,13 @@ use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use super::delays::quantile_ms;
 use super::heartbeats::heartbeat;
 use super::report::{Figure, Target};
 use super::server::Server;
 use super::watcher::Watcher;
 use super::writer::{Pace, Writer};
 use super::{Bench, NODE_LEASES, OBJECTS, Scale};
+use crate::quantile::quantile_ms;
 
 const NODES: u64 = 5_000;
 const EVENTS_PER_SECOND: u32 = 5_000;

@@ -43,14 +43,14 @@ impl Target {
 
 /// All rounds of one server.
 #[derive(Clone, Copy, Debug, PartialEq, serde::Serialize)]
-struct Spread {
+pub(crate) struct Spread {
     median: f64,
     least: f64,
     most: f64,
 }
 
 impl Spread {
-    fn of(mut rounds: Vec<f64>) -> Self {
+    pub(crate) fn of(mut rounds: Vec<f64>) -> Self {
         rounds.sort_by(f64::total_cmp);
         Self {
             median: rounds[rounds.len() / 2],
@@ -59,7 +59,7 @@ impl Spread {
         }
     }
 
-    fn text(self) -> String {
+    pub(crate) fn text(self) -> String {
         let [median, least, most] = [self.median, self.least, self.most].map(number);
         match least == most {
             true => median,

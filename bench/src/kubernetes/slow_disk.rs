@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use super::delays::quantile_ms;
 use super::heartbeats::heartbeat;
 use super::report::{Figure, Target};
 use super::requests;
@@ -13,6 +12,7 @@ use super::server::{Server, encode};
 use super::writer::{Pace, Writer};
 use super::{Bench, OBJECTS, Scale};
 use crate::http2::What;
+use crate::quantile::quantile_ms;
 
 const NODES: u64 = 5_000;
 const WRITERS: usize = 40;

@@ -11,7 +11,6 @@
 
 mod loads;
 mod puts;
-mod stops;
 mod syncs;
 
 use std::ops::Range;
@@ -24,9 +23,9 @@ use clap::Args;
 use tempfile::TempDir;
 
 use crate::cluster::Cluster;
+use crate::stops::Stops;
 use loads::{Load, Side};
 use puts::Waits;
-use stops::Stops;
 use syncs::Syncs;
 
 /// Puts go on for this long before a load begins: by then what the last one has left behind has ended.

@@ -9,9 +9,9 @@ use bytes::Bytes;
 use prost::Message as _;
 use quorate_proto::etcdserverpb as pb;
 
-use super::stops::Stops;
 use crate::cores::go_first;
 use crate::http2::{Connection, What};
+use crate::stops::Stops;
 
 /// They are written in turn.
 const KEYS: u64 = 50_000;

@@ -19,11 +19,11 @@ const LATE: Duration = Duration::from_millis(3);
 
 /// Times in their order, none of which overlap.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Stops(pub(super) Vec<Range<Instant>>);
+pub(crate) struct Stops(pub(crate) Vec<Range<Instant>>);
 
 impl Stops {
     /// Watches until it is over. Without the right to go before all others it knows of none.
-    pub(super) fn watch(is_over: &AtomicBool) -> Self {
+    pub(crate) fn watch(is_over: &AtomicBool) -> Self {
         let allowed = sched_getaffinity(None).unwrap_or_default();
         let cores = (0..CpuSet::MAX_CPU).filter(|core| allowed.is_set(*core));
         thread::scope(|scope| {
@@ -61,8 +61,14 @@ impl Stops {
         stops.map(|stop| stop.start.max(time.start)..stop.end.min(time.end))
     }
 
+    /// The longest of them.
+    pub(crate) fn longest(&self) -> Duration {
+        let lengths = self.0.iter().map(|stop| stop.end - stop.start);
+        lengths.max().unwrap_or_default()
+    }
+
     /// How much of this time the machine stood.
-    pub(super) fn during(&self, time: &Range<Instant>) -> Duration {
+    pub(crate) fn during(&self, time: &Range<Instant>) -> Duration {
         self.within(time).map(|stop| stop.end - stop.start).sum()
     }
 }
@@ -80,6 +86,7 @@ mod tests {
         let one = stops(&[(0, 10), (20, 50), (70, 80)]);
         let both = one.shared_with(stops(&[(10, 25), (40, 60)]));
         assert_eq!(both, stops(&[(20, 25), (40, 50)]));
+        assert_eq!(both.longest(), Duration::from_millis(10));
         assert_eq!(both.during(&(at(22)..at(45))), Duration::from_millis(8));
     }
 }

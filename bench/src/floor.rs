@@ -1,0 +1,216 @@
+//! What the machine leaves to any server.
+//!
+//! The server here is one thread that reads a request, writes it over zeros, syncs, and sends it back to its client and to the
+//! watchers: no HTTP/2, no consensus, no store.
+
+use std::fs::File;
+use std::io::{self, ErrorKind, Read as _, Write as _};
+use std::net::{TcpListener, TcpStream};
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use clap::Args;
+
+use crate::compare::process::thread_cpu_seconds;
+use crate::kubernetes::Spread;
+use crate::quantile::quantile_ms;
+use crate::stops::Stops;
+
+/// As long as the heartbeat of a node.
+const REQUEST_BYTES: usize = 300;
+/// As many as the API servers of `kubernetes`.
+const WATCHERS: usize = 3;
+/// The file is written round and round.
+const LOG_BYTES: u64 = 4 << 20;
+
+const FIGURES: [&str; 7] = [
+    "a write and its sync, median, ms",
+    "a put that is nothing else, median, ms",
+    "the same in syncs",
+    "500 such puts a second to 3 watchers, p99, ms",
+    "1,500 a second, the server's CPU, cores",
+    "all cores busy: the machine stands, %",
+    "its longest standstill, ms",
+];
+
+/// Where and for how long.
+#[derive(Args)]
+pub(crate) struct Options {
+    /// A directory on the disk that is measured.
+    #[arg(long)]
+    directory: Option<PathBuf>,
+    /// Milliseconds of each of the five loads of a round.
+    #[arg(long, default_value_t = 2_000, value_parser = clap::value_parser!(u64).range(1..=600_000))]
+    milliseconds: u64,
+    /// Medians of so many count.
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
+    rounds: u32,
+}
+
+/// Measures and prints.
+pub(crate) fn run(options: &Options) -> Result<bool, String> {
+    let directory = options.directory.clone().unwrap_or_else(std::env::temp_dir);
+    let fail = |error: io::Error| format!("{}: {error}", directory.display());
+    let mut log = Log::create(&directory).map_err(fail)?;
+    let mut rounds = Vec::new();
+    for number in 1..=options.rounds {
+        eprintln!("round {number} of {}", options.rounds);
+        let time = Duration::from_millis(options.milliseconds);
+        rounds.push(round(&mut log, time).map_err(fail)?);
+    }
+    println!("| figure | median (lowest to highest) |\n|---|--:|");
+    for (number, what) in FIGURES.iter().enumerate() {
+        let spread = Spread::of(rounds.iter().map(|round| round[number]).collect());
+        println!("| {what} | {} |", spread.text());
+    }
+    Ok(true)
+}
+
+fn round(log: &mut Log, time: Duration) -> io::Result<[f64; FIGURES.len()]> {
+    let syncs = repeat(time, None, || log.append(&[1; REQUEST_BYTES]))?;
+    let sync = quantile_ms(syncs.into_iter(), 0.5);
+    let (puts, _) = put(log, time, None, 0)?;
+    let put_ms = quantile_ms(puts.into_iter(), 0.5);
+    let (few, _) = put(log, time, Some(500), WATCHERS)?;
+    let (_, cores) = put(log, time, Some(1_500), WATCHERS)?;
+    let began = Instant::now();
+    let stops = stops_while_busy(time);
+    Ok([
+        sync,
+        put_ms,
+        put_ms / sync,
+        quantile_ms(few.into_iter(), 0.99),
+        cores,
+        100.0 * stops.during(&(began..began + time)).div_duration_f64(time),
+        stops.longest().as_secs_f64() * 1e3,
+    ])
+}
+
+/// A file that was filled with zeros, as a segment of the log is.
+struct Log {
+    file: File,
+    written: u64,
+}
+
+impl Log {
+    fn create(directory: &Path) -> io::Result<Self> {
+        let mut file = tempfile::tempfile_in(directory)?;
+        // A block at a time: a sync writes as much as the system's cache holds in one piece.
+        for _ in 0..=LOG_BYTES / 4096 {
+            file.write_all(&[0; 4096])?;
+        }
+        file.sync_all()?;
+        Ok(Self { file, written: 0 })
+    }
+
+    fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.file.write_all_at(bytes, self.written % LOG_BYTES)?;
+        self.written += bytes.len() as u64;
+        self.file.sync_data()
+    }
+}
+
+/// How long it took each time: one after the other, or so many in a second.
+fn repeat(
+    time: Duration,
+    per_second: Option<u32>,
+    mut work: impl FnMut() -> io::Result<()>,
+) -> io::Result<Vec<Duration>> {
+    let (first, mut times) = (Instant::now(), Vec::new());
+    while times.is_empty() || first.elapsed() < time {
+        if let Some(per_second) = per_second {
+            let due = Duration::from_secs(times.len() as u64) / per_second;
+            thread::sleep(due.saturating_sub(first.elapsed()));
+        }
+        let began = Instant::now();
+        work()?;
+        times.push(began.elapsed());
+    }
+    Ok(times)
+}
+
+/// How long each put took, and how many cores the server did.
+fn put(
+    log: &mut Log,
+    time: Duration,
+    per_second: Option<u32>,
+    watchers: usize,
+) -> io::Result<(Vec<Duration>, f64)> {
+    let (mut client, served) = connection()?;
+    let watches = (0..watchers).map(|_| connection());
+    let (watchers, watched): (Vec<_>, _) = watches.collect::<io::Result<(_, Vec<_>)>>()?;
+    thread::scope(|scope| {
+        for mut watcher in watchers {
+            scope.spawn(move || io::copy(&mut watcher, &mut io::sink()));
+        }
+        let server = scope.spawn(|| serve(log, served, watched));
+        let mut bytes = [1; REQUEST_BYTES];
+        let times = repeat(time, per_second, move || {
+            client.write_all(&bytes)?;
+            client.read_exact(&mut bytes)
+        });
+        let cores = server.join().expect("no panic")?;
+        Ok((times?, cores))
+    })
+}
+
+/// Both ends of a new one.
+fn connection() -> io::Result<(TcpStream, TcpStream)> {
+    let listener = TcpListener::bind("127.0.0.1:0")?;
+    let client = TcpStream::connect(listener.local_addr()?)?;
+    let (served, _) = listener.accept()?;
+    client.set_nodelay(true)?;
+    served.set_nodelay(true)?;
+    Ok((client, served))
+}
+
+/// Until the client goes; gives how many cores that took.
+fn serve(log: &mut Log, mut client: TcpStream, watchers: Vec<TcpStream>) -> io::Result<f64> {
+    let (began, cpu) = (Instant::now(), thread_cpu_seconds());
+    let mut bytes = [0; REQUEST_BYTES];
+    loop {
+        match client.read_exact(&mut bytes) {
+            Err(error) if error.kind() == ErrorKind::UnexpectedEof => {
+                return Ok((thread_cpu_seconds() - cpu) / began.elapsed().as_secs_f64());
+            }
+            read => read?,
+        }
+        log.append(&bytes)?;
+        for mut stream in std::iter::once(&client).chain(&watchers) {
+            stream.write_all(&bytes)?;
+        }
+    }
+}
+
+fn stops_while_busy(time: Duration) -> Stops {
+    let (is_over, began) = (AtomicBool::new(false), Instant::now());
+    thread::scope(|scope| {
+        for _ in 0..thread::available_parallelism().map_or(1, usize::from) {
+            scope.spawn(|| {
+                while began.elapsed() < time {}
+                is_over.store(true, Ordering::Relaxed);
+            });
+        }
+        Stops::watch(&is_over)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_put_that_is_counted_was_written() {
+        let mut log = Log::create(&std::env::temp_dir()).expect("there is room");
+        let time = Duration::from_millis(20);
+        let (puts, _) = put(&mut log, time, Some(500), WATCHERS).expect("nothing fails");
+        assert!((1..=11).contains(&puts.len()), "{}", puts.len());
+        let mut bytes = vec![0; puts.len() * REQUEST_BYTES + 1];
+        log.file.read_exact_at(&mut bytes, 0).expect("it is long");
+        assert_eq!(bytes.pop(), Some(0));
+        assert!(bytes.iter().all(|byte| *byte == 1));
+    }
+}
