@@ -97,17 +97,23 @@ impl Mapped {
 
 #[cfg(test)]
 mod tests {
+    use std::io::Write as _;
     use std::os::unix::fs::OpenOptionsExt as _;
     use std::time::{Duration, Instant};
 
+    use rand::rngs::SmallRng;
+    use rand::{RngExt as _, SeedableRng as _};
     use tempfile::NamedTempFile;
 
     use super::*;
 
-    fn file_of(bytes: usize) -> NamedTempFile {
-        let file = NamedTempFile::new().expect("there is room");
-        std::fs::write(&file, vec![7; bytes]).expect("there is room");
-        file
+    /// With what it holds, which no file system compresses.
+    fn file_of(length: usize) -> (NamedTempFile, Vec<u8>) {
+        let mut bytes = vec![0; length];
+        SmallRng::seed_from_u64(1).fill(&mut bytes[..]);
+        let mut file = NamedTempFile::new().expect("there is room");
+        file.write_all(&bytes).expect("there is room");
+        (file, bytes)
     }
 
     /// How many pages of a map are in the system's cache.
@@ -122,7 +128,8 @@ mod tests {
 
     #[test]
     fn a_part_that_is_fetched_is_read_without_its_surroundings() {
-        let file = file_of(4 << 20).into_file();
+        let (file, bytes) = file_of(4 << 20);
+        let file = file.into_file();
         file.sync_all().expect("it is a file");
         rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed).expect("it is a file");
         let mapped = Mapped::new(&file).expect("it is a file");
@@ -131,7 +138,7 @@ mod tests {
         let part = &content.bytes()[2_000_000..2_015_000];
         content.fetch(part);
         content.fetch(b"what lies elsewhere");
-        assert!(part.iter().all(|byte| *byte == 7));
+        assert!(*part == bytes[2_000_000..2_015_000]);
         let after = cached_pages(content.bytes());
         assert!(after <= before + 5, "{before} pages, then {after}");
     }
@@ -139,7 +146,8 @@ mod tests {
     #[test]
     fn a_large_file_without_a_name_shrinks_when_its_last_value_goes() {
         let length = 10 * SMALL_BYTES;
-        let (file, path) = file_of(length as usize).into_parts();
+        let (file, bytes) = file_of(length as usize);
+        let (file, path) = file.into_parts();
         // The one kind of descriptor that does not count as a reader.
         let mut options = File::options();
         let seen = options.read(true).custom_flags(libc::O_PATH).open(&path);
@@ -149,7 +157,7 @@ mod tests {
         let value = content.into_content(|| {}).bytes().slice(70_000..);
         drop(path);
         assert_eq!(length_now(), length);
-        assert!(value.iter().all(|byte| *byte == 7));
+        assert!(value == bytes[70_000..]);
         drop(value);
         let end = Instant::now() + Duration::from_secs(60);
         while length_now() > SMALL_BYTES {
