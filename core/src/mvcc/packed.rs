@@ -124,7 +124,7 @@ impl Stored {
         }
     }
 
-    /// The message, for who wants this one. Who goes through many opens or appends them, and gains by what a disk reads ahead.
+    /// The message. A borrowed value is fetched alone; [`Self::open`] and [`Self::append_to`] let the disk read ahead.
     pub(super) fn decode(self) -> KeyValue {
         if let Some(Base::Borrowed { value, source }) = self.base.as_deref() {
             source.fetch(value);
