@@ -59,7 +59,7 @@ enum Command {
     Greedy(compare::greedy::Options),
     /// Measures the longest wait of a put while the server lists, hashes, saves or compacts all that it holds.
     Pauses(pauses::Options),
-    /// Measures what no server gets below on this machine: a sync, a put that is nothing else, and standstills.
+    /// Measures what this machine leaves to a server: a sync, a put that is nothing else, and standstills.
     Floor(floor::Options),
     /// Loads one running server with the cheap client and prints what it took.
     Load(compare::load::Options),
