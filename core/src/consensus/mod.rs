@@ -167,8 +167,8 @@ impl Consensus {
             check_quorum: true,
             pre_vote: config.pre_vote,
             read_only_option: ReadOnlyOption::Safe,
-            // raft-rs joins an append for entries that were rejected to an empty one for a later place: the follower then
-            // acknowledges entries that it does not have. Proposals come in batches anyway.
+            // Must stay off: it makes followers acknowledge entries that they do not have
+            // (raft-rs#599). Proposals are batched before they reach raft-rs anyway.
             batch_append: false,
             skip_bcast_commit: true,
             max_uncommitted_size: raft::NO_LIMIT,

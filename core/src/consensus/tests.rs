@@ -136,6 +136,59 @@ fn a_rejection_that_comes_late_takes_nothing_back_that_a_follower_has() {
     );
 }
 
+/// With `batch_append`, raft-rs adds retransmitted entries to a queued empty append for a later
+/// index, and the follower acknowledges entries that it never stored (raft-rs#599).
+#[test]
+fn the_entries_of_an_append_always_follow_its_previous_index() {
+    let mut leader = member(10);
+    leader.elect();
+    let response = |index| Message {
+        index,
+        ..message(MessageType::MsgAppResp, 2, 2)
+    };
+    leader.hear(response(4));
+    // Before the next `Ready`: a heartbeat response queues an empty append, then a rejection
+    // makes the leader send older entries again.
+    let rejection = Message {
+        reject: true,
+        reject_hint: 4,
+        ..response(6)
+    };
+    for message in [message(MessageType::MsgHeartbeatResp, 2, 2), rejection] {
+        leader.receive(message).unwrap();
+    }
+    let appends: Vec<_> = (leader.out().into_iter())
+        .filter_map(|output| match output {
+            Output::Send { message, .. } if message.kind() == Ok(MessageType::MsgApp) => {
+                Some((message.index, message.entries.first().map(|it| it.index)))
+            }
+            _ => None,
+        })
+        .collect();
+    assert_eq!(appends, [(11, None), (4, Some(5))]);
+}
+
+/// raft-rs#570 reports that a new learner stores old entries but is never told to apply them.
+/// raft-rs returns only persisted entries as committed, so they come after the write, not with it.
+#[test]
+fn entries_that_were_committed_before_they_arrived_are_applied_once_they_are_durable() {
+    let mut follower = member(0);
+    let history = (1..=5).map(|index| entry(index, 1)).collect();
+    let catch_up = Message {
+        commit: 5,
+        ..append(2, 1, (0, 0), history)
+    };
+    follower.receive(catch_up).unwrap();
+    let to_apply = |follower: &mut Consensus| {
+        let steps = std::iter::from_fn(|| follower.step(&mut Vec::new()));
+        let entries = steps.flat_map(|progress| progress.committed);
+        entries.map(|entry| entry.index).collect::<Vec<_>>()
+    };
+    assert_eq!(to_apply(&mut follower), [0; 0]);
+    follower.on_written(WriteNumber(1), &mut Vec::new());
+    assert_eq!(to_apply(&mut follower), [1, 2, 3, 4, 5]);
+}
+
 #[test]
 fn an_answer_at_index_0_does_not_say_that_a_log_fits() {
     let mut leader = member(10);
