@@ -1,11 +1,19 @@
 //! When a member writes a checkpoint, and what follows: the record in the log, the purge, the answers.
 
+use std::time::Duration;
+
 use super::Node;
 use crate::apply::State;
 use crate::boundary::{Output, Response, SnapshotRecord};
 use crate::checkpoint::SharedJob;
 use crate::error::RequestError;
-use crate::types::{Index, Ticket};
+use crate::types::{Index, Ticket, Time};
+
+/// How long a small store may have changes that are not in its checkpoint. Operators copy that
+/// file for disaster recovery, so it must not stay stale on a quiet cluster.
+const AGE_MIN: Duration = Duration::from_secs(30);
+/// A larger store waits longer, so that checkpoints due to age write at most this much on average.
+const AGE_BYTES_PER_SECOND: u64 = 256 << 10;
 
 /// When to checkpoint, and which requests wait for it.
 #[derive(Debug)]
@@ -18,6 +26,8 @@ pub(super) struct Checkpoints {
     data_bytes: u64,
     /// The same, with what the log says of it; `None` before the first.
     pub(super) record: Option<SnapshotRecord>,
+    /// Since when the state has had changes that no checkpoint has or is about to have.
+    stale_since: Option<Time>,
     /// The one being written.
     pub(super) in_flight: Option<SnapshotRecord>,
     /// Where the cluster's version went down; a checkpoint from there on is wanted.
@@ -36,6 +46,7 @@ impl Checkpoints {
             record: (state.index > Index(0)).then(|| record_of(state)),
             bytes_since: 0,
             data_bytes: state.store.size_bytes(),
+            stale_since: None,
             in_flight: None,
             lowered: None,
             waiting: Vec::new(),
@@ -52,6 +63,7 @@ impl Checkpoints {
         self.last = record.index;
         self.record = Some(record);
         self.bytes_since = 0;
+        self.stale_since = None;
         self.data_bytes = data_bytes;
     }
 }
@@ -63,6 +75,11 @@ pub(super) fn record_of(state: &State) -> SnapshotRecord {
         term: state.term,
         conf_state: state.membership.conf_state(),
     }
+}
+
+/// How long a store of this size may have changes that are not in its checkpoint.
+fn age_max(data_bytes: u64) -> Duration {
+    Duration::from_secs(data_bytes / AGE_BYTES_PER_SECOND).max(AGE_MIN)
 }
 
 impl Node {
@@ -93,9 +110,13 @@ impl Node {
             .is_some_and(|index| index > self.checkpoints.last);
         let is_wanted =
             !self.checkpoints.waiting.is_empty() || self.consensus.wants_checkpoint() || is_lowered;
-        if self.checkpoints.bytes_since < bytes_due && !is_wanted {
+        let stale_since = *self.checkpoints.stale_since.get_or_insert(self.now);
+        let size_estimate = self.checkpoints.data_bytes + self.checkpoints.bytes_since;
+        let is_old = self.now >= stale_since.after(age_max(size_estimate));
+        if self.checkpoints.bytes_since < bytes_due && !is_wanted && !is_old {
             return;
         }
+        self.checkpoints.stale_since = None;
         self.checkpoints.bytes_since = 0;
         self.checkpoints.data_bytes = self.state.store.size_bytes();
         self.checkpoints.in_flight = Some(record_of(&self.state));

@@ -127,6 +127,34 @@ fn while_keys_are_only_added_the_log_after_the_checkpoint_stays_short() {
     assert!(cluster.checkpoints.len() < 20, "{:?}", cluster.checkpoints);
 }
 
+/// Runs the cluster for this much simulated time, and returns the number of checkpoints so far.
+fn checkpoints_after(cluster: &mut Cluster, seconds: u64) -> usize {
+    let end = cluster.now.after(Duration::from_secs(seconds));
+    while cluster.now < end {
+        cluster.step();
+    }
+    cluster.checkpoints.len()
+}
+
+#[test]
+fn a_quiet_member_checkpoints_its_changes_once_and_a_large_store_waits_longer() {
+    let mut cluster = Cluster::new(1);
+    let ticket = cluster.put(1, "key", "value");
+    cluster.answer(ticket).unwrap();
+    assert_eq!(checkpoints_after(&mut cluster, 20), 0);
+    assert_eq!(checkpoints_after(&mut cluster, 15), 1);
+    assert_eq!(cluster.checkpoints[0], cluster.status(1).applied);
+    assert_eq!(checkpoints_after(&mut cluster, 120), 1, "nothing changed");
+
+    // 20 MiB at 256 KiB/s are 80 seconds.
+    for number in 0..40 {
+        let ticket = cluster.put(1, &format!("key{number}"), &"x".repeat(512 << 10));
+        cluster.answer(ticket).unwrap();
+    }
+    assert_eq!(checkpoints_after(&mut cluster, 70), 1);
+    assert_eq!(checkpoints_after(&mut cluster, 15), 2);
+}
+
 #[test]
 fn a_member_that_purges_its_log_right_after_a_restart_can_lead_at_once() {
     let mut cluster = Cluster::new(3);
