@@ -7,7 +7,7 @@
 //!
 //! ```text
 //! restore   member/snap/db, .snap       the backup's state at the index where the new log begins
-//!           <log>.restoring -> <log>    origin | one conf change per member, term 1 | snapshot record behind them
+//!           <log>/restoring -> <log>    origin | one conf change per member, term 1 | snapshot record behind them
 //! ```
 //!
 //! The log gets its name last: a directory that was restored by half has an image and no log, and no member starts on it.
@@ -16,6 +16,7 @@
 
 mod replay;
 mod survivor;
+mod verdict;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,6 +37,10 @@ use crate::wal::{self, Metadata, Wal, WalError};
 
 pub use replay::Replay;
 pub use survivor::{Holding, Survivor};
+pub use verdict::{Evidence, PeerStatus, Refusal, check_recovery};
+
+/// The subdirectory of the WAL directory in which a restore builds the new WAL.
+pub const WAL_STAGING: &str = "restoring";
 
 const KEY: &[u8] = b"key";
 const META: &[u8] = b"meta";
@@ -183,6 +188,25 @@ impl Backup {
         Ok(Revision(revision))
     }
 
+    /// The index and term of the last log entry that the backup includes.
+    pub fn last_entry(&self) -> (Index, Term) {
+        let contents = &self.loaded.contents;
+        (contents.consistent_index, contents.term)
+    }
+
+    /// The revision at which a member restored from the backup starts. Scans all rows.
+    pub fn store_revision(&self, overseer: &mut impl Overseer) -> Result<Revision, ImageError> {
+        // An empty store is at revision 1, and a compaction may have removed the newest rows.
+        let compacted = self.loaded.contents.scheduled_compact;
+        let mut revision = compacted.unwrap_or_default().0.max(1);
+        for row in checkpoint::load_unchecked(self.image.clone())?.rows {
+            let row = row?;
+            overseer.on_read(row.key_value.len());
+            revision = revision.max(row.main);
+        }
+        Ok(Revision(revision))
+    }
+
     /// Writes the data directory: the state is the backup's, the members are the plan's, and the log knows nothing but
     /// them.
     ///
@@ -257,11 +281,16 @@ fn begin_log<D: Disk + Clone>(
 ) -> Result<(), OfflineError> {
     let directory = &plan.log.directory;
     let (parent, _) = directory.rsplit_once('/').unwrap_or_default();
-    disk.make_directory(parent)?;
+    disk.make_directory(directory)?;
+    // Inside the WAL directory, which may be a mount point and so cannot be renamed.
     let aside = wal::Options {
-        directory: format!("{directory}.restoring"),
+        directory: format!("{directory}/{WAL_STAGING}"),
         ..plan.log.clone()
     };
+    // An interrupted recovery may have left some.
+    for name in disk.list(&aside.directory)? {
+        disk.remove(&format!("{}/{name}", aside.directory))?;
+    }
     let mut log = Wal::create(disk.clone(), aside.clone(), plan.own)?;
     let changes: Vec<_> = members.iter().map(bootstrap_change).collect();
     let entries = apply::bootstrap_entries(&changes);
@@ -291,7 +320,14 @@ fn begin_log<D: Disk + Clone>(
     log.append(&write(2, Vec::new(), None, Some(record)))?;
     log.sync()?;
     drop(log);
-    disk.rename(&aside.directory, directory)?;
+    // Newest first: the segment with the snapshot record is the one that makes the WAL valid.
+    for name in disk.list(&aside.directory)?.iter().rev() {
+        let staged = format!("{}/{name}", aside.directory);
+        disk.rename(&staged, &format!("{directory}/{name}"))?;
+        disk.sync_directory(directory)?;
+    }
+    disk.sync_directory(&aside.directory)?;
+    disk.remove(&aside.directory)?;
     Ok(disk.sync_directory(parent)?)
 }
 
@@ -359,12 +395,29 @@ fn rewrite<D: Disk>(
     let mut meta = meta(&image)?;
     change_meta(&mut meta);
     let next = format!("{DATABASE}.tmp");
-    let mut writer = Writer::new(disk.create(&next, 0)?)?;
-    for bucket in buckets(&image)? {
+    let file = disk.create(&next, 0)?;
+    let after = copy_buckets(&image, &meta, file).inspect_err(|_| {
+        // A partial copy would keep a full disk full. The first error is the one to report.
+        let _ = disk.remove(&next);
+    })?;
+    drop(old);
+    disk.rename(&next, DATABASE)?;
+    disk.sync_directory(DIRECTORY)?;
+    Ok(Defragmented { before, after })
+}
+
+/// Durably writes `image` to `file`, with `meta` in place of its `meta` bucket. Returns the length.
+fn copy_buckets(
+    image: &Image,
+    meta: &BTreeMap<Bytes, Bytes>,
+    file: impl DiskFile,
+) -> Result<u64, OfflineError> {
+    let mut writer = Writer::new(file)?;
+    for bucket in buckets(image)? {
         let bucket = bucket?;
         writer.bucket(bucket.name())?;
         if bucket.name() == META {
-            for (key, value) in &meta {
+            for (key, value) in meta {
                 writer.put(key, value)?;
             }
             continue;
@@ -376,13 +429,7 @@ fn rewrite<D: Disk>(
     }
     let (mut file, written) = writer.finish()?;
     file.sync()?;
-    drop((file, old));
-    disk.rename(&next, DATABASE)?;
-    disk.sync_directory(DIRECTORY)?;
-    Ok(Defragmented {
-        before,
-        after: written.bytes,
-    })
+    Ok(written.bytes)
 }
 
 fn meta(image: &Image) -> Result<BTreeMap<Bytes, Bytes>, ImageError> {

@@ -3,14 +3,16 @@
 //! The new cluster has other ids than the old one, and so has its member. Members of the old one that come back are
 //! strangers to it: neither side takes a message of the other.
 
-use quorate_proto::raftpb::Entry;
+use std::collections::BTreeMap;
+
+use quorate_proto::raftpb::{Entry, EntryType};
 
 use super::{OfflineError, Overseer, Plan, Replay};
 use crate::checkpoint::{Job, MemberRecord};
 use crate::disk::Disk;
 use crate::lease;
 use crate::replica::{self, Opened};
-use crate::types::{Index, Revision, Term};
+use crate::types::{Index, MemberId, Revision, Term};
 use crate::wal::{self, Metadata};
 
 /// What the disk of a member holds.
@@ -37,6 +39,7 @@ pub struct Holding {
 pub struct Survivor {
     holding: Holding,
     own: MemberRecord,
+    others: Vec<MemberRecord>,
     replay: Replay,
 }
 
@@ -63,9 +66,13 @@ impl Survivor {
         let mut replay = Replay::of(state, learners_max);
         let record = |replay: &Replay| replay.state.membership.member(own.member).cloned();
         let mut latest = record(&replay);
+        let mut others: BTreeMap<MemberId, MemberRecord> = BTreeMap::new();
         for entry in &entries {
             if !wanted(&replay, entry) {
                 break;
+            }
+            if entry.index > hard_state.commit && entry.kind() == Ok(EntryType::EntryConfChange) {
+                others.extend(replay.members().into_iter().map(|it| (it.id, it)));
             }
             replay.apply(entry)?;
             // A removal that may never have been committed does not count.
@@ -87,9 +94,12 @@ impl Survivor {
             revision: replay.revision(),
             members: replay.members(),
         };
+        others.extend(replay.members().into_iter().map(|it| (it.id, it)));
+        others.remove(&own.member);
         Ok(Self {
             holding,
             own: record,
+            others: others.into_values().collect(),
             replay,
         })
     }
@@ -107,6 +117,11 @@ impl Survivor {
     /// The member as the old cluster knew it.
     pub fn own(&self) -> &MemberRecord {
         &self.own
+    }
+
+    /// The other members, including those whose removal is not known to be committed.
+    pub fn others(&self) -> &[MemberRecord] {
+        &self.others
     }
 
     /// Writes the first data directory of the new cluster into an empty place.

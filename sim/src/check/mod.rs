@@ -246,7 +246,7 @@ pub const PROPERTIES: &[(&str, &str)] = &[
     ),
     (
         "recover.apart",
-        "the cluster that is made of a survivor has no id of the old one",
+        "recovery is refused while another member may be serving, and reuses no ID of the old cluster",
     ),
     (
         "recover.works",

@@ -17,7 +17,9 @@ use quorate_core::checkpoint::{MemberRecord, SharedJob};
 use quorate_core::error::RequestError;
 use quorate_core::member::{cluster_id, member_id};
 use quorate_core::node::Node;
-use quorate_core::offline::{OfflineError, Overseer, Plan, Survivor};
+use quorate_core::offline::{
+    Evidence, OfflineError, Overseer, PeerStatus, Plan, Survivor, check_recovery,
+};
 use quorate_core::replica::{self, Opened, Replica, Work};
 use quorate_core::types::{MemberId, Revision, Ticket, Time};
 use quorate_core::wal::Metadata;
@@ -78,8 +80,54 @@ impl World {
         let Some(survivor) = best else {
             return Ok(false);
         };
+        self.check_no_split_brain(number, &survivor)?;
         self.begin_anew(number, survivor)?;
         Ok(true)
+    }
+
+    /// Runs the safety check of `recover` against the cluster as it is, before anything is lost.
+    /// Each running member reports its status, responds with an error, or is cut off.
+    fn check_no_split_brain(
+        &mut self,
+        number: usize,
+        survivor: &Survivor,
+    ) -> Result<(), Violation> {
+        let mut evidence = Vec::new();
+        let mut may_serve = None;
+        for id in survivor.others().iter().map(|record| record.id) {
+            let visibility = self.fault_stream(number).below(3);
+            let process = self.machines.get(&id).and_then(|it| it.process.as_ref());
+            let Some(node) = process.map(|process| &process.node) else {
+                evidence.push((id, Evidence::Down));
+                continue;
+            };
+            if node.is_leader() {
+                may_serve = Some(id);
+            }
+            let status = node.status();
+            let identity = Metadata {
+                member: id,
+                cluster: self.cluster,
+            };
+            let last = (status.last.1, status.last.0);
+            let status = PeerStatus::new(
+                identity,
+                status.leader,
+                last,
+                status.committed,
+                status.revision,
+            );
+            let found = match visibility {
+                0 => Evidence::Running(status),
+                1 => Evidence::Listening,
+                _ => Evidence::Unreachable,
+            };
+            evidence.push((id, found));
+        }
+        let is_safe = may_serve.is_none() || check_recovery(survivor.holding(), &evidence).is_err();
+        self.facts.expect("recover.apart", is_safe, || {
+            format!("Split brain: recovery is allowed while {may_serve:?} leads: {evidence:?}")
+        })
     }
 
     /// What a member's disk holds, of which all that it knew to be committed must be what the log makes.

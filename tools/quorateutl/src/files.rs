@@ -2,7 +2,7 @@
 
 use std::fs::{File, TryLockError};
 use std::io;
-use std::path::Path;
+use std::path::{Component, Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -91,7 +91,7 @@ pub(crate) fn log_options(given: &str) -> Result<wal::Options, Failure> {
     if given.is_empty() {
         return Ok(wal::Options::default());
     }
-    let absolute = std::path::absolute(given).map_err(Failure::general)?;
+    let absolute = resolve(given)?;
     let directory = absolute
         .to_str()
         .ok_or_else(|| Failure::general(format!("wal-dir {absolute:?}: the name is not UTF-8")))?;
@@ -99,6 +99,44 @@ pub(crate) fn log_options(given: &str) -> Result<wal::Options, Failure> {
         directory: directory.to_owned(),
         ..wal::Options::default()
     })
+}
+
+/// The absolute path without symbolic links, `.`, `..` or a trailing slash. It need not exist.
+pub(crate) fn resolve(given: &str) -> Result<PathBuf, Failure> {
+    let absolute = std::path::absolute(given);
+    let absolute = absolute.map_err(|error| Failure::general(format!("{given:?}: {error}")))?;
+    let mut resolved = PathBuf::new();
+    for component in absolute.components() {
+        if component == Component::ParentDir {
+            resolved.pop();
+        } else {
+            resolved.push(component);
+            resolved = resolved.canonicalize().unwrap_or(resolved);
+        }
+    }
+    Ok(resolved)
+}
+
+/// The WAL segments in `directory`, oldest first; none if it does not exist.
+pub(crate) fn segments(directory: &Path) -> io::Result<Vec<PathBuf>> {
+    let entries = match directory.read_dir() {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries?,
+    };
+    let mut segments = entries
+        .map(|entry| Ok(entry?.path()))
+        .collect::<io::Result<Vec<PathBuf>>>()?;
+    segments.retain(|path| is_segment(path));
+    segments.sort_unstable();
+    Ok(segments)
+}
+
+/// Whether the file is named like a WAL segment: `<sequence>-<index>.wal`, in 16 hex digits each.
+fn is_segment(path: &Path) -> bool {
+    let is_number = |text: &str| text.len() == 16 && u64::from_str_radix(text, 16).is_ok();
+    let name = path.file_name().and_then(|name| name.to_str());
+    let numbers = name.and_then(|name| name.strip_suffix(".wal")?.split_once('-'));
+    numbers.is_some_and(|(sequence, index)| is_number(sequence) && is_number(index))
 }
 
 fn timed_out(path: &str) -> Failure {

@@ -12,6 +12,7 @@
 
 mod backup;
 mod defrag;
+mod destination;
 mod failure;
 mod files;
 mod hashkv;
@@ -24,6 +25,7 @@ mod restore;
 mod sizing;
 mod skip_entry;
 mod status;
+mod wal_replay;
 
 use std::process::ExitCode;
 

@@ -6,20 +6,24 @@
 
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::thread::{Scope, ScopedJoinHandle};
 
+use bytes::Bytes;
 use quorate_core::checkpoint::MemberRecord;
+use quorate_core::member::cluster_id;
 use quorate_core::offline::{Backup, OfflineError, Overseer, Plan};
-use quorate_core::types::Revision;
-use quorate_core::wal::{self, Metadata};
+use quorate_core::types::{MemberId, Revision};
+use quorate_core::wal::Metadata;
 use quorate_etcd_cli::cobra::{Arguments, Flag, Kind};
 use quorate_server::config::{self, ConfigError, Outcome, Url};
 use quorate_server::disk::{Mapped, MmapDisk};
 use sha2::{Digest as _, Sha256};
 
+pub(crate) use crate::destination::Place;
 use crate::failure::Failure;
 use crate::status::damaged;
+use crate::wal_replay::{self, Replayed};
 use crate::{files, log};
 
 const DIGEST_BYTES: usize = 32;
@@ -32,9 +36,6 @@ const PIECE_BYTES: usize = 256 << 10;
 
 /// How much of the backup may be in memory.
 const RELEASE_BYTES: usize = 16 << 20;
-
-/// A restored log begins with a few records. A member that starts on it makes the file as long as it wants it.
-const SEGMENT_BYTES: u64 = 64 << 10;
 
 pub(crate) const BUMP_REVISION: Flag = Flag::new(
     "bump-revision",
@@ -99,6 +100,13 @@ pub(crate) const SKIP_HASH_CHECK: Flag = Flag::new(
     "Ignore snapshot integrity hash value (required if copied from data directory)",
 );
 
+const SOURCE_WAL_DIR: Flag = Flag::new(
+    "source-wal-dir",
+    Kind::Text,
+    "",
+    "WAL directory to replay on top of a copied member/snap/db (default: the one next to the file, if any; not in etcdutl)",
+);
+
 pub(crate) const WAL_DIR: Flag = Flag::new(
     "wal-dir",
     Kind::Text,
@@ -116,6 +124,7 @@ pub(crate) const FLAGS: &[Flag] = &[
     MARK_COMPACTED,
     NAME,
     SKIP_HASH_CHECK,
+    SOURCE_WAL_DIR,
     WAL_DIR,
 ];
 
@@ -135,7 +144,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     log::line("info", "restoring snapshot", &fields);
 
     let source = Source::open(file, arguments)?;
-    std::thread::scope(|threads| {
+    let revision = std::thread::scope(|threads| {
         let mut reading = source.read(threads);
         let restored = restore(&source, &mut reading, arguments, &place, members, own);
         // A bad digest says more than what it has led to.
@@ -145,6 +154,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         }
         restored
     })?;
+    fields.push(("revision", revision.0.to_string()));
     log::line("info", "restored snapshot", &fields);
     Ok(())
 }
@@ -159,6 +169,7 @@ pub(crate) fn check_bump(arguments: &Arguments) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Writes the data directory. Returns the revision of the restored data, before any bump.
 fn restore(
     source: &Source,
     reading: &mut Reading<'_, '_>,
@@ -166,15 +177,22 @@ fn restore(
     place: &Place,
     members: Vec<MemberRecord>,
     own: Metadata,
-) -> Result<(), Failure> {
-    let image = source.mapped.bytes().slice(..source.image_bytes);
-    let backup = Backup::open(image, reading).map_err(|error| damaged(&error))?;
+) -> Result<Revision, Failure> {
+    let backup = Backup::open(source.image(), reading).map_err(|error| damaged(&error))?;
+    let replayed = replay_wal(source, &backup, arguments)?;
+    let revision = match &replayed {
+        Some(replayed) => replayed.state.revision(),
+        None => backup
+            .store_revision(reading)
+            .map_err(|error| damaged(&error))?,
+    };
     let bumped = match arguments.uint("bump-revision") {
         0 => None,
-        bump => {
-            let latest = backup.revision().map_err(|error| damaged(&error))?;
-            Some(bumped(latest, bump)?)
-        }
+        bump => Some(bumped(revision, bump)?),
+    };
+    let own = match &replayed {
+        Some(replayed) if members.len() > 1 => bind_to_replay(own, replayed),
+        _ => own,
     };
     let plan = Plan {
         members,
@@ -183,11 +201,67 @@ fn restore(
         bumped,
     };
     let disk = MmapDisk::open(&place.data).map_err(Failure::general)?;
-    let restored = backup.restore(disk, &plan, reading);
+    let restored = match replayed {
+        Some(replayed) => replayed.state.restore(disk, &plan, reading),
+        None => backup.restore(disk, &plan, reading),
+    };
     restored.map_err(|error| match error {
         OfflineError::Image(error) => damaged(&error),
         error => Failure::general(error),
-    })
+    })?;
+    Ok(revision)
+}
+
+/// Replays the WAL on a file copied from a data directory, or warns that the file may be stale.
+/// A saved snapshot, which has a digest, is restored as it is.
+fn replay_wal(
+    source: &Source,
+    backup: &Backup,
+    arguments: &Arguments,
+) -> Result<Option<Replayed>, Failure> {
+    let given = arguments.text("source-wal-dir");
+    let directory: Option<PathBuf> = match given {
+        "" if source.has_digest() => return Ok(None),
+        "" => wal_replay::find(&arguments.positional[0]),
+        given => Some(files::resolve(given)?),
+    };
+    let warn_stale = |reason: String| {
+        let message = "restoring a copied database without its WAL: recent writes may be missing";
+        log::line("warn", message, &[("reason", log::text(reason))]);
+        Ok(None)
+    };
+    let Some(directory) = directory else {
+        return warn_stale("no WAL is next to the file; name one with --source-wal-dir".to_owned());
+    };
+    let shown = directory.display().to_string();
+    match wal_replay::replay(source.image(), backup.last_entry(), &directory) {
+        Ok(replayed) => {
+            let entries = replayed.as_ref().map_or(0, |replayed| replayed.entries);
+            let fields = [("path", log::text(shown)), ("entries", entries.to_string())];
+            log::line("info", "replayed the WAL on top of the database", &fields);
+            Ok(replayed)
+        }
+        Err(error) => {
+            let reason = format!("cannot replay the WAL in {shown}: {error}");
+            if given.is_empty() {
+                return warn_stale(reason);
+            }
+            Err(Failure::general(reason))
+        }
+    }
+}
+
+/// Makes the cluster ID depend on the last replayed entry. Members restored from the same file
+/// without that WAL hold other data at the same Raft index, and must not join this one.
+fn bind_to_replay(own: Metadata, replayed: &Replayed) -> Metadata {
+    let parts = [own.cluster.0, replayed.state.index().0, replayed.term.0];
+    let cluster = cluster_id(&parts.map(MemberId));
+    log::line(
+        "warn",
+        "restore every member from the same database and WAL; others get another cluster ID",
+        &[("cluster-id", log::text(format!("{:x}", cluster.0)))],
+    );
+    Metadata { cluster, ..own }
 }
 
 /// Where the new cluster begins that is `bump` revisions ahead of the backup.
@@ -233,89 +307,6 @@ pub(crate) fn cluster(arguments: &Arguments) -> Result<(Vec<MemberRecord>, Metad
     })
 }
 
-/// Where the directory goes.
-pub(crate) struct Place {
-    pub(crate) data: PathBuf,
-    /// Whether it was there, and empty.
-    was_there: bool,
-    log: PathBuf,
-}
-
-impl Place {
-    /// Refuses what would be overwritten.
-    pub(crate) fn free(arguments: &Arguments) -> Result<Self, Failure> {
-        let data = match arguments.text("data-dir") {
-            "" => format!("{}.etcd", arguments.text("name")),
-            given => given.to_owned(),
-        };
-        let was_there = std::fs::symlink_metadata(&data).is_ok();
-        let is_empty = std::fs::read_dir(&data).is_ok_and(|mut names| names.next().is_none());
-        if was_there && !is_empty {
-            return Err(Failure::general(format!(
-                "data-dir {data:?} not empty or could not be read"
-            )));
-        }
-        let data = PathBuf::from(data);
-        let log = match arguments.text("wal-dir") {
-            "" => data.join("member/wal"),
-            given if std::fs::symlink_metadata(given).is_ok() => {
-                return Err(Failure::general(format!("wal-dir {given:?} exists")));
-            }
-            given => PathBuf::from(given),
-        };
-        Ok(Self {
-            data,
-            was_there,
-            log,
-        })
-    }
-
-    pub(crate) fn log(&self) -> Result<wal::Options, Failure> {
-        if self.log.starts_with(&self.data) && self.log.ends_with("member/wal") {
-            return Ok(wal::Options {
-                segment_bytes: SEGMENT_BYTES,
-                ..wal::Options::default()
-            });
-        }
-        let absolute = std::path::absolute(&self.log).map_err(Failure::general)?;
-        let directory = absolute.to_str().ok_or_else(|| {
-            Failure::general(format!("wal-dir {absolute:?}: the name is not UTF-8"))
-        })?;
-        Ok(wal::Options {
-            directory: directory.to_owned(),
-            segment_bytes: SEGMENT_BYTES,
-        })
-    }
-
-    fn fields(&self, file: &str) -> Vec<(&'static str, String)> {
-        let path = |path: &Path| log::text(path.display().to_string());
-        vec![
-            ("path", log::text(file)),
-            ("wal-dir", path(&self.log)),
-            ("data-dir", path(&self.data)),
-            ("snap-dir", path(&self.data.join("member/snap"))),
-        ]
-    }
-
-    /// Removes what was made; nothing of it was there before. It matters little if this fails, too.
-    pub(crate) fn clear(&self) {
-        for log in [self.log.clone(), beside(&self.log)] {
-            let _ = std::fs::remove_dir_all(log);
-        }
-        let _ = std::fs::remove_dir_all(self.data.join("member"));
-        if !self.was_there {
-            let _ = std::fs::remove_dir(&self.data);
-        }
-    }
-}
-
-/// Where the log is while it has no name yet.
-fn beside(log: &Path) -> PathBuf {
-    let mut name = log.as_os_str().to_owned();
-    name.push(".restoring");
-    name.into()
-}
-
 /// A backup's file.
 struct Source {
     file: File,
@@ -351,6 +342,14 @@ impl Source {
             image_bytes,
             digest: (!is_skipped).then(|| whole[image_bytes..].to_vec()),
         })
+    }
+
+    fn image(&self) -> Bytes {
+        self.mapped.bytes().slice(..self.image_bytes)
+    }
+
+    fn has_digest(&self) -> bool {
+        self.image_bytes < self.mapped.bytes().len()
     }
 
     /// Begins to read it.

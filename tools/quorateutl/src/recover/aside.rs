@@ -1,11 +1,13 @@
 //! The old data of a member that becomes a new cluster: kept, and put back if the recovery did not end.
 
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use quorate_core::checkpoint::{DATABASE, DIRECTORY};
 
 use crate::failure::Failure;
+use crate::files::segments;
 
 /// What the directory is called that holds the old data.
 const NAME: &str = "before-recovery";
@@ -19,8 +21,7 @@ pub(super) struct Aside {
 }
 
 impl Aside {
-    pub(super) fn new(data: &str, log: &str) -> Self {
-        let data = PathBuf::from(data);
+    pub(super) fn new(data: PathBuf, log: &str) -> Self {
         let now = jiff::Timestamp::now().strftime("%Y%m%dT%H%M%SZ");
         Self {
             log: data.join(log), // An absolute path stays as it is.
@@ -35,14 +36,11 @@ impl Aside {
 
     /// When the log was last written to, for people.
     pub(super) fn log_written_at(&self) -> String {
-        let files = std::fs::read_dir(&self.log).into_iter().flatten().flatten();
-        let is_segment = |path: &Path| path.extension().is_some_and(|end| end == "wal");
-        let times = files
-            .filter(|file| is_segment(&file.path()))
-            .filter_map(|file| {
-                let modified = file.metadata().ok()?.modified().ok()?;
-                jiff::Timestamp::try_from(modified).ok()
-            });
+        let files = segments(&self.log).unwrap_or_default();
+        let times = files.iter().filter_map(|file| {
+            let modified = file.metadata().ok()?.modified().ok()?;
+            jiff::Timestamp::try_from(modified).ok()
+        });
         let latest = times.max();
         latest.map_or_else(
             || "at an unknown time".to_owned(),
@@ -67,86 +65,127 @@ impl Aside {
         self.keep().map_err(failed)
     }
 
+    /// Links every file into its new directory before it removes any.
     fn keep(&self) -> io::Result<()> {
-        let (old, kept) = (self.data.join(DIRECTORY), self.place.join(DIRECTORY));
-        std::fs::create_dir_all(&kept)?;
-        let mut others = Vec::new();
-        for file in std::fs::read_dir(&old)? {
-            let file = file?;
-            std::fs::hard_link(file.path(), kept.join(file.file_name()))?;
-            if file.path() != self.data.join(DATABASE) {
-                others.push(file.path());
-            }
+        let snap = self.data.join(DIRECTORY);
+        let (mut snap_files, segments) = (files_in(&snap)?, segments(&self.log)?);
+        let [in_data, in_wal] = self.kept_logs();
+        let linked = link_into(&snap_files, &self.place.join(DIRECTORY))
+            .and_then(|()| {
+                link_into(&segments, &in_data).or_else(|_| link_into(&segments, &in_wal))
+            })
+            .and_then(|()| {
+                [&self.place, &self.data, &self.log]
+                    .into_iter()
+                    .try_for_each(|it| sync(it))
+            });
+        linked.inspect_err(|_| drop(self.remove()))?;
+        // Oldest first, so that an interruption never leaves a WAL that lacks its newest entries.
+        for segment in &segments {
+            std::fs::remove_file(segment)?;
+            sync(&self.log)?;
         }
-        sync(&kept)?;
-        sync(&self.place)?;
-        sync(&self.data)?;
-        std::fs::rename(&self.log, self.kept_log())?;
-        sync(parent(&self.log))?;
-        others.iter().try_for_each(std::fs::remove_file)
+        snap_files.retain(|file| *file != self.data.join(DATABASE));
+        snap_files.iter().try_for_each(std::fs::remove_file)
     }
 
     /// Puts back what a recovery that did not end has left aside. Says whether there was one.
     pub(super) fn put_back(&self) -> Result<bool, Failure> {
-        if self.log.exists() {
-            return Ok(false); // The new one comes last.
-        }
         let entries = std::fs::read_dir(&self.data).map_err(Failure::general)?;
-        let places = entries.flatten().map(|entry| entry.path());
-        let left = places.map(|place| Self {
-            place,
+        let names = entries.flatten().map(|entry| entry.file_name());
+        let latest = names
+            .filter(|name| name.to_string_lossy().starts_with(NAME))
+            .max();
+        let Some(latest) = latest else {
+            return Ok(false);
+        };
+        let left = Self {
+            place: self.data.join(latest),
             data: self.data.clone(),
             log: self.log.clone(),
-        });
-        let is_left = |left: &Self| {
-            let name = left.place.file_name().unwrap_or_default();
-            name.to_string_lossy().starts_with(NAME) && left.kept_log().exists()
-        };
-        let latest = left
-            .filter(is_left)
-            .max_by(|one, other| one.place.cmp(&other.place));
-        let Some(left) = latest else {
-            return Ok(false);
         };
         left.restore().map_err(|error| {
             let place = left.place.display();
             Failure::general(format!(
                 "cannot put the old data back from {place}: {error}"
             ))
-        })?;
+        })
+    }
+
+    fn restore(&self) -> io::Result<bool> {
+        let [in_data, in_wal] = self.kept_logs();
+        let kept = [segments(&in_data)?, segments(&in_wal)?].concat();
+        let Some(newest) = kept.last() else {
+            return Ok(false);
+        };
+        let present = segments(&self.log)?;
+        if present.is_empty() {
+            let snap = self.data.join(DIRECTORY);
+            for file in files_in(&self.place.join(DIRECTORY))? {
+                link_back(&file, &snap)?;
+            }
+        } else if !present.iter().any(|file| is_same_file(file, newest)) {
+            return Ok(false); // The new WAL is in place, so that recovery finished.
+        }
+        for segment in kept.iter().rev() {
+            link_back(segment, &self.log)?;
+        }
+        self.remove()?;
         Ok(true)
     }
 
-    fn restore(&self) -> io::Result<()> {
-        for file in std::fs::read_dir(self.place.join(DIRECTORY))? {
-            let file = file?;
-            let back = self.data.join(DIRECTORY).join(file.file_name());
-            let beside = back.with_extension("back");
-            std::fs::hard_link(file.path(), &beside)?;
-            std::fs::rename(beside, back)?;
+    fn remove(&self) -> io::Result<()> {
+        let [_, in_wal] = self.kept_logs();
+        if in_wal.exists() {
+            std::fs::remove_dir_all(in_wal)?;
         }
-        sync(&self.data.join(DIRECTORY))?;
-        std::fs::rename(self.kept_log(), &self.log)?;
-        sync(parent(&self.log))?;
-        std::fs::remove_dir_all(&self.place)?;
+        if self.place.exists() {
+            std::fs::remove_dir_all(&self.place)?;
+        }
         sync(&self.data)
     }
 
-    /// A log that lies elsewhere stays there: a rename does not lead to another disk.
-    fn kept_log(&self) -> PathBuf {
-        if self.log.starts_with(&self.data) {
-            return self.place.join("member/wal");
-        }
-        let place = self.place.file_name().unwrap_or_default();
-        let mut name = self.log.as_os_str().to_owned();
-        name.push(".");
-        name.push(place);
-        name.into()
+    /// Where the old segments go: with the old data or, since a hard link cannot cross mounts,
+    /// into a subdirectory of the WAL directory.
+    fn kept_logs(&self) -> [PathBuf; 2] {
+        let name = self.place.file_name().unwrap_or_default();
+        [self.place.join("member/wal"), self.log.join(name)]
     }
 }
 
-fn parent(path: &Path) -> &Path {
-    path.parent().unwrap_or(path)
+/// The files in `directory`, without subdirectories such as `lost+found`.
+fn files_in(directory: &Path) -> io::Result<Vec<PathBuf>> {
+    let paths = directory.read_dir()?.map(|entry| Ok(entry?.path()));
+    let mut files = paths.collect::<io::Result<Vec<PathBuf>>>()?;
+    files.retain(|path| path.is_file());
+    Ok(files)
+}
+
+/// Durably hard-links `files` into `directory`, which is created.
+fn link_into(files: &[PathBuf], directory: &Path) -> io::Result<()> {
+    std::fs::create_dir_all(directory)?;
+    for file in files {
+        std::fs::hard_link(file, directory.join(file.file_name().unwrap_or_default()))?;
+    }
+    sync(directory)?;
+    sync(directory.parent().unwrap_or(directory))
+}
+
+/// Durably hard-links `file` into `directory`, replacing another file of that name.
+fn link_back(file: &Path, directory: &Path) -> io::Result<()> {
+    let target = directory.join(file.file_name().unwrap_or_default());
+    if !is_same_file(file, &target) {
+        if target.exists() {
+            std::fs::remove_file(&target)?;
+        }
+        std::fs::hard_link(file, target)?;
+    }
+    sync(directory)
+}
+
+fn is_same_file(one: &Path, other: &Path) -> bool {
+    let inode = |path: &Path| path.metadata().map(|it| (it.dev(), it.ino())).ok();
+    inode(one).is_some_and(|one| inode(other) == Some(one))
 }
 
 fn sync(directory: &Path) -> io::Result<()> {

@@ -11,8 +11,8 @@
 //! on it. A second run puts back what was aside.
 
 mod aside;
-mod others;
-mod verdict;
+mod probe;
+mod report;
 
 use std::io::{BufRead as _, Write as _};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
@@ -20,24 +20,27 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use quorate_core::checkpoint::MemberRecord;
 use quorate_core::lease;
 use quorate_core::member::{cluster_id, member_id};
-use quorate_core::offline::{Overseer, Plan, Survivor};
-use quorate_core::types::Revision;
+use quorate_core::offline::{Evidence, Overseer, Plan, Survivor, check_recovery};
+use quorate_core::types::{MemberId, Revision};
 use quorate_core::wal::{self, Metadata};
 use quorate_etcd_cli::cobra::{Arguments, Flag, Kind};
-use quorate_etcd_cli::go::duration;
-use quorate_etcd_cli::table::draw;
 
 use self::aside::Aside;
-use self::others::Other;
-use self::verdict::Verdict;
+use self::probe::{Probed, Prober};
 use crate::failure::Failure;
 use crate::progress::{Progress, Unit};
 use crate::{files, output};
 
-/// `--max-learners`, as it is unless a flag has changed it.
-const LEARNERS_MAX: usize = 1;
+/// The cluster's `--max-learners` is unknown here, and a lower limit would hide members.
+const LEARNERS_MAX: usize = usize::MAX;
 
 pub(crate) const FLAGS: &[Flag] = &[
+    Flag::new(
+        "assume-down",
+        Kind::List,
+        "",
+        "Names or IDs of unreachable members that you have verified to be powered off or destroyed",
+    ),
     Flag::new(
         "bump-revision",
         Kind::Uint,
@@ -94,7 +97,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         );
         Failure::general(message)
     })?;
-    let aside = Aside::new(directory, &log.directory);
+    let aside = Aside::new(files::resolve(directory)?, &log.directory);
     if aside.put_back()? {
         output::write("A recovery was interrupted; the data are as they were before it.\n");
     }
@@ -108,25 +111,28 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     )
     .map_err(Failure::general)?;
     let holding = survivor.holding();
-    let others = others::ask(arguments, holding)?;
-    output::write(&table(&survivor, &others));
-    let verdict = Verdict::of(holding, &others);
-    let words = match verdict {
-        Verdict::Possible(words) => words,
-        Verdict::Refused(words) => return Err(Failure::general(words)),
-    };
+    let prober = Prober::new(arguments)?;
+    let mut others = probe(&prober, &survivor, arguments)?;
+    output::write(&report::table(&survivor, &others));
+    check(&survivor, &others)?;
+    let loss = report::loss(holding, &others);
     let written = aside.log_written_at();
     output::write(&format!(
         "\nKept: all {} entries and {} revisions that this disk holds.\n\
-         Lost: {words}\n      This disk was last written to {written}.\n\
+         Lost: {loss}\n      This disk was last written to {written}.\n\
          Then: a new cluster of this member alone. The other members cannot come back with their old data.\n      The old \
          data of this member stay in {}.\n",
         holding.last.0,
         holding.revision.0,
         aside.place().display(),
     ));
-    if !arguments.is_set("yes") && !is_confirmed()? {
-        return Err(Failure::general("nothing was changed"));
+    if !arguments.is_set("yes") {
+        if !is_confirmed()? {
+            return Err(Failure::general("nothing was changed"));
+        }
+        // Members may have come back while the prompt was open.
+        others = probe(&prober, &survivor, arguments)?;
+        check(&survivor, &others)?;
     }
 
     let (member, own) = identity(survivor.own());
@@ -153,8 +159,49 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
             "{error}; run the command again: it begins with the old data"
         ))
     })?;
-    output::write(&next_steps(&plan, &others, begun));
+    output::write(&report::next_steps(own, begun.elapsed()));
     Ok(())
+}
+
+/// Gathers the evidence about the other members, with the operator's `--assume-down` applied.
+fn probe(
+    prober: &Prober,
+    survivor: &Survivor,
+    arguments: &Arguments,
+) -> Result<Vec<Probed>, Failure> {
+    // The lock on the directory proves nothing if the directory is a copy.
+    if let Some(url) = prober.first_open(&survivor.own().peer_urls) {
+        return Err(Failure::general(format!(
+            "a process is running at {url}, the peer URL of this member: stop it first; nothing \
+             was changed"
+        )));
+    }
+    let mut others = prober.probe(survivor.others());
+    for given in arguments.list("assume-down") {
+        let id = u64::from_str_radix(&given, 16).ok().map(MemberId);
+        let is_named = |record: &MemberRecord| record.name == given || Some(record.id) == id;
+        let mut named = others.iter_mut().filter(|other| is_named(&other.record));
+        let (Some(other), None) = (named.next(), named.next()) else {
+            return Err(Failure::arguments(format!(
+                "--assume-down: {given:?} is not the name or ID of exactly one other member"
+            )));
+        };
+        // An assumption never overrides a response.
+        if other.evidence == Evidence::Unreachable {
+            other.evidence = Evidence::Down;
+            other.detail = format!("assumed ({})", other.detail);
+        }
+    }
+    Ok(others)
+}
+
+fn check(survivor: &Survivor, others: &[Probed]) -> Result<(), Failure> {
+    let evidence: Vec<(MemberId, Evidence)> = others
+        .iter()
+        .map(|other| (other.record.id, other.evidence.clone()))
+        .collect();
+    check_recovery(survivor.holding(), &evidence)
+        .map_err(|refusal| Failure::general(report::refusal(&refusal, others)))
 }
 
 /// A name of its own for the cluster, so that all ids are new.
@@ -173,66 +220,6 @@ fn identity(old: &MemberRecord) -> (MemberRecord, Metadata) {
     (member, own)
 }
 
-fn table(survivor: &Survivor, others: &[Other]) -> String {
-    let holding = survivor.holding();
-    let name = |record: &MemberRecord| match record.name.as_str() {
-        "" => record.peer_urls.join(","),
-        name => name.escape_debug().to_string(),
-    };
-    let row = |record: &MemberRecord, state: String, numbers: [String; 4]| {
-        let role = if record.is_learner {
-            "learner"
-        } else {
-            "voter"
-        };
-        let mut row = vec![
-            format!("{:x}", record.id.0),
-            name(record),
-            role.to_owned(),
-            state,
-        ];
-        row.extend(numbers);
-        row
-    };
-    let mut rows = vec![row(
-        survivor.own(),
-        "this disk".to_owned(),
-        [
-            holding.last_term.0.to_string(),
-            holding.last.0.to_string(),
-            holding.committed.0.to_string(),
-            holding.revision.0.to_string(),
-        ],
-    )];
-    rows.extend(others.iter().map(|other| match &other.seen {
-        Ok(seen) => row(
-            &other.record,
-            "answers".to_owned(),
-            [
-                seen.last_term.0.to_string(),
-                seen.last.0.to_string(),
-                seen.committed.0.to_string(),
-                seen.revision.0.to_string(),
-            ],
-        ),
-        Err(error) => {
-            let state = format!("does not answer: {}", error.escape_debug());
-            row(&other.record, state, [(); 4].map(|()| "?".to_owned()))
-        }
-    }));
-    let columns = [
-        "ID",
-        "NAME",
-        "ROLE",
-        "STATE",
-        "TERM",
-        "LAST ENTRY",
-        "COMMITTED",
-        "REVISION",
-    ];
-    draw(&columns, &rows)
-}
-
 fn is_confirmed() -> Result<bool, Failure> {
     output::write("\nType yes to do it: ");
     let _ = std::io::stdout().flush();
@@ -240,25 +227,6 @@ fn is_confirmed() -> Result<bool, Failure> {
     let read = std::io::stdin().lock().read_line(&mut answer);
     read.map_err(Failure::general)?;
     Ok(answer.trim() == "yes")
-}
-
-fn next_steps(plan: &Plan, others: &[Other], begun: Instant) -> String {
-    let [member] = plan.members.as_slice() else {
-        unreachable!("it is alone");
-    };
-    let mut text = format!(
-        "\nDone in {}: cluster {:x} with member {:x}.\n\
-         1. Start this member as before, with the same flags. It serves at once.\n",
-        duration::format(begun.elapsed()),
-        plan.own.cluster.0,
-        member.id.0
-    );
-    if !others.is_empty() {
-        text += "2. On each other machine, stop the old member and remove its data directory.\n\
-                 3. Add them one by one: quoratectl member add NAME --peer-urls URL --learner, start with \
-                 --initial-cluster-state=existing, member promote.\n";
-    }
-    text
 }
 
 struct Writing(Progress);

@@ -32,7 +32,7 @@ pub(crate) fn refused(directory: &Path, arguments: &[&str], code: i32) -> String
 }
 
 /// A stopped member's backup in a file `backup.db`, and the hash that it had.
-async fn backup() -> (TempDir, pb::HashKvResponse) {
+pub(crate) async fn backup() -> (TempDir, pb::HashKvResponse) {
     let mut member = Member::alone();
     let mut kv = member.kv().await;
     for number in 0..60 {

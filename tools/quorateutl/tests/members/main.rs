@@ -5,6 +5,8 @@ mod automatic;
 mod backup;
 #[path = "../../../../server/tests/members/cluster.rs"]
 mod cluster;
+mod copied_database;
+mod directories;
 #[path = "../../../../server/tests/members/log_entries.rs"]
 mod log_entries;
 #[path = "../../../../server/tests/members/ports.rs"]

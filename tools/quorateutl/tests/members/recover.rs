@@ -1,11 +1,15 @@
 //! A cluster that has lost two of three members for good, and goes on from what the third one's disk holds.
 
-use std::io::Write as _;
+use std::io::{Read as _, Write as _};
+use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use quorate_net::grpc::etcdserverpb::auth_client::AuthClient;
 use quorate_proto::etcdserverpb as pb;
 
+use crate::backup::{printed, refused};
+use crate::cluster;
 use crate::support::Member;
 
 fn recover(data: &Path, answer: &str) -> (bool, String) {
@@ -27,7 +31,7 @@ fn recover(data: &Path, answer: &str) -> (bool, String) {
     (output.status.success(), text)
 }
 
-async fn put(member: &Member, key: &str) -> i64 {
+pub(crate) async fn put(member: &Member, key: &str) -> i64 {
     let request = pb::PutRequest {
         key: key.to_owned().into(),
         value: "v".into(),
@@ -37,7 +41,7 @@ async fn put(member: &Member, key: &str) -> i64 {
     answer.into_inner().header.expect("it has one").revision
 }
 
-async fn count(member: &Member) -> i64 {
+pub(crate) async fn count(member: &Member) -> i64 {
     let request = pb::RangeRequest {
         key: "k".into(),
         range_end: "l".into(),
@@ -70,7 +74,11 @@ async fn a_survivor_becomes_a_new_cluster_after_a_yes() {
     members[2].kill();
     let (done, text) = recover(&data, "no");
     assert!(!done && text.contains("nothing was changed"), "{text}");
-    assert_eq!(text.matches("does not answer").count(), 2, "{text}");
+    assert_eq!(
+        text.matches("down: connection refused").count(),
+        2,
+        "{text}"
+    );
     let (done, text) = recover(&data, "yes");
     assert!(done && text.contains("Done in"), "{text}");
 
@@ -86,4 +94,150 @@ async fn a_survivor_becomes_a_new_cluster_after_a_yes() {
     let list = membership.member_list(request).await.expect("it serves");
     assert_eq!(list.into_inner().members.len(), 1);
     assert_eq!(put(&members[0], "k51").await, next + 1);
+}
+
+/// A cluster of three whose first member is stopped.
+async fn three_with_one_stopped() -> Vec<Member> {
+    let mut members = Member::cluster(3);
+    cluster::start(&mut members);
+    put(&members[0], "k").await;
+    assert!(members[0].terminate().success());
+    members
+}
+
+/// Asserts that `recover` refuses for `reason`, and moves nothing aside.
+fn assert_refused(member: &Member, reason: &str) {
+    let (done, text) = recover(&member.data_dir(), "yes");
+    assert!(!done && text.contains(reason), "{text}");
+    assert_eq!(member.data_dir().read_dir().unwrap().count(), 1);
+}
+
+fn listen_at(url: &str) -> TcpListener {
+    TcpListener::bind(url.trim_start_matches("http://")).unwrap()
+}
+
+#[tokio::test]
+async fn members_that_reject_the_status_request_are_not_taken_for_dead() {
+    let mut members = Member::cluster(3);
+    cluster::start(&mut members);
+    let mut auth = AuthClient::new(members[1].channel().await);
+    let user = pb::AuthUserAddRequest {
+        name: "root".into(),
+        password: "secret".into(),
+        ..Default::default()
+    };
+    auth.user_add(user).await.unwrap();
+    let role = pb::AuthUserGrantRoleRequest {
+        user: "root".into(),
+        role: "root".into(),
+    };
+    auth.user_grant_role(role).await.unwrap();
+    auth.auth_enable(pb::AuthEnableRequest {}).await.unwrap();
+    assert!(members[0].terminate().success());
+    members[2].kill();
+    assert_refused(&members[0], "a process is running at the address of");
+}
+
+#[tokio::test]
+async fn any_open_port_of_any_member_prevents_recovery() {
+    let mut members = three_with_one_stopped().await;
+    members[1].kill();
+    members[2].kill();
+    // A listener that never responds stands for a paused process or a failed TLS handshake.
+    for (url, reason) in [
+        (members[1].peer_url.clone(), "may be serving clients"),
+        (members[2].client_address(), "may be serving clients"),
+        (members[0].peer_url.clone(), "the peer URL of this member"),
+    ] {
+        let _listener = listen_at(&url);
+        assert_refused(&members[0], reason);
+    }
+}
+
+#[tokio::test]
+async fn a_second_survivor_is_not_recovered_next_to_the_first() {
+    let mut members = three_with_one_stopped().await;
+    members[1].kill();
+    members[2].kill();
+    let (done, text) = recover(&members[1].data_dir(), "yes");
+    assert!(done, "{text}");
+    members[1].start();
+    assert_refused(&members[0], "already recovered");
+}
+
+#[tokio::test]
+async fn a_member_that_returns_while_the_prompt_is_open_prevents_recovery() {
+    let mut members = three_with_one_stopped().await;
+    members[1].kill();
+    members[2].kill();
+    let mut child = Command::new(env!("CARGO_BIN_EXE_quorateutl"))
+        .args(["recover", "--data-dir"])
+        .arg(members[0].data_dir())
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut shown = Vec::new();
+    while !shown.ends_with(b"Type yes to do it: ") {
+        let mut byte = [0];
+        child
+            .stdout
+            .as_mut()
+            .unwrap()
+            .read_exact(&mut byte)
+            .unwrap();
+        shown.extend(byte);
+    }
+    let _listener = listen_at(&members[1].peer_url);
+    writeln!(child.stdin.as_mut().unwrap(), "yes").unwrap();
+    let output = child.wait_with_output().unwrap();
+    let error = String::from_utf8(output.stderr).unwrap();
+    assert!(error.contains("may be serving clients"), "{error}");
+}
+
+#[tokio::test]
+async fn an_unreachable_member_needs_the_operators_word() {
+    let mut member = Member::alone();
+    // Connecting to a socket below a regular file neither succeeds nor is refused.
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let add = pb::MemberAddRequest {
+        peer_urls: vec![format!("unix://{}/peer", file.path().display())],
+        is_learner: false,
+    };
+    let added = member.membership().await.member_add(add).await.unwrap();
+    let id = format!("{:x}", added.into_inner().member.unwrap().id);
+    member.kill();
+    assert_refused(&member, &format!("--assume-down={id}"));
+
+    let data = member.data_dir();
+    let command = ["recover", "--yes", "--data-dir", ".", "--assume-down"];
+    let error = refused(&data, &[&command[..], &["other"]].concat(), 128);
+    assert!(error.contains("not the name or ID"), "{error}");
+    printed(&data, &[&command[..], &[&id]].concat());
+    member.start();
+    put(&member, "k").await;
+}
+
+#[tokio::test]
+async fn an_interrupted_recovery_is_undone_by_the_next_run() {
+    let mut members = three_with_one_stopped().await;
+    members[1].kill();
+    members[2].kill();
+    let data = members[0].data_dir();
+    assert!(recover(&data, "yes").0);
+    // The new WAL is the last thing that a recovery writes.
+    for segment in data.join("member/wal").read_dir().unwrap() {
+        let segment = segment.unwrap().path();
+        if segment.extension().is_some_and(|it| it == "wal") {
+            std::fs::remove_file(segment).unwrap();
+        }
+    }
+    let (done, text) = recover(&data, "no");
+    assert!(
+        !done && text.contains("A recovery was interrupted"),
+        "{text}"
+    );
+    cluster::start(&mut members);
+    assert_eq!(count(&members[0]).await, 1);
 }

@@ -1,0 +1,111 @@
+//! The data and WAL directories that a restore writes.
+//!
+//! Either may exist already, as a mount point or a symbolic link, so a restore neither renames nor
+//! removes a directory that it did not create.
+
+use std::ffi::OsStr;
+use std::path::{Path, PathBuf};
+
+use quorate_core::checkpoint::DIRECTORY;
+use quorate_core::offline::WAL_STAGING;
+use quorate_core::wal;
+use quorate_etcd_cli::cobra::Arguments;
+
+use crate::failure::Failure;
+use crate::{files, log};
+
+/// A restored WAL has a few records. A member that starts on it extends the segment.
+const SEGMENT_BYTES: u64 = 64 << 10;
+
+/// `mkfs` creates this directory at the root of a volume.
+const LOST_AND_FOUND: &str = "lost+found";
+
+/// The directories of a restore, which held no data when it began.
+pub(crate) struct Place {
+    pub(crate) data: PathBuf,
+    wal: PathBuf,
+    options: wal::Options,
+    /// The directories that the restore has to create, with their missing parents.
+    missing: Vec<PathBuf>,
+}
+
+impl Place {
+    /// Refuses directories that hold data.
+    pub(crate) fn free(arguments: &Arguments) -> Result<Self, Failure> {
+        let given_data = match arguments.text("data-dir") {
+            "" => format!("{}.etcd", arguments.text("name")),
+            given => given.to_owned(),
+        };
+        let given_wal = arguments.text("wal-dir");
+        let options = wal::Options {
+            segment_bytes: SEGMENT_BYTES,
+            ..files::log_options(given_wal)?
+        };
+        let data = files::resolve(&given_data)?;
+        let (snap, wal) = (data.join(DIRECTORY), data.join(&options.directory));
+        if !is_vacant(&data, &[&snap, &wal]) {
+            return Err(Failure::general(format!(
+                "data-dir {given_data:?} not empty or could not be read"
+            )));
+        }
+        if !is_vacant(&wal, &[&snap]) {
+            return Err(Failure::general(format!("wal-dir {given_wal:?} exists")));
+        }
+        let missing = snap.ancestors().chain(wal.ancestors());
+        let missing = missing.filter(|path| path.symlink_metadata().is_err());
+        let mut missing: Vec<PathBuf> = missing.map(Path::to_owned).collect();
+        missing.sort_unstable_by(|one, other| other.cmp(one)); // Children first.
+        Ok(Self {
+            data,
+            wal,
+            options,
+            missing,
+        })
+    }
+
+    pub(crate) fn log(&self) -> Result<wal::Options, Failure> {
+        Ok(self.options.clone())
+    }
+
+    /// The fields of etcdutl's log lines.
+    pub(crate) fn fields(&self, file: &str) -> Vec<(&'static str, String)> {
+        let path = |path: &Path| log::text(path.display().to_string());
+        vec![
+            ("path", log::text(file)),
+            ("wal-dir", path(&self.wal)),
+            ("data-dir", path(&self.data)),
+            ("snap-dir", path(&self.data.join(DIRECTORY))),
+        ]
+    }
+
+    /// Removes what a failed restore wrote. Errors are ignored: the caller reports the first one.
+    pub(crate) fn clear(&self) {
+        let _ = std::fs::remove_dir_all(self.wal.join(WAL_STAGING));
+        let segments = files::segments(&self.wal).into_iter().flatten();
+        let snap = self.data.join(DIRECTORY).read_dir().into_iter().flatten();
+        for file in segments.chain(snap.flatten().map(|entry| entry.path())) {
+            let _ = std::fs::remove_file(file);
+        }
+        for directory in &self.missing {
+            let _ = std::fs::remove_dir(directory);
+        }
+    }
+}
+
+/// Whether `directory` is missing, or holds only `lost+found` and vacant directories on the way to
+/// one of `expected`.
+fn is_vacant(directory: &Path, expected: &[&Path]) -> bool {
+    if directory.symlink_metadata().is_err() {
+        return true;
+    }
+    directory.read_dir().is_ok_and(|mut entries| {
+        entries.all(|entry| {
+            let Ok(path) = entry.map(|entry| entry.path()) else {
+                return false;
+            };
+            let is_expected = expected.iter().any(|target| target.starts_with(&path));
+            path.file_name() == Some(OsStr::new(LOST_AND_FOUND))
+                || (is_expected && is_vacant(&path, expected))
+        })
+    })
+}

@@ -1,0 +1,197 @@
+//! Probes the addresses of the old cluster's members.
+//!
+//! A plain connection comes first, because it needs no credentials: whatever accepts it is running,
+//! even if TLS, authentication or a stall then hides its status.
+
+use std::io::{self, ErrorKind};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use quorate_core::checkpoint::MemberRecord;
+use quorate_core::offline::{Evidence, PeerStatus};
+use quorate_core::types::{ClusterId, Index, MemberId, Revision, Term};
+use quorate_core::wal::Metadata;
+use quorate_etcd_cli::cobra::Arguments;
+use quorate_net::client::{Client, Config, Endpoint, Security};
+use quorate_net::tls::TlsInfo;
+use quorate_server::config::Url;
+use tokio::net::{TcpStream, UnixStream};
+use tokio::runtime::Runtime;
+
+use crate::failure::Failure;
+use crate::files;
+
+/// For one connection or request. A running member responds much sooner.
+const TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The result of probing one member.
+#[derive(Debug)]
+pub(super) struct Probed {
+    pub(super) record: MemberRecord,
+    pub(super) evidence: Evidence,
+    /// The address and error behind the evidence, for the operator.
+    pub(super) detail: String,
+}
+
+/// The result of connecting to one URL.
+#[derive(Debug)]
+enum Port {
+    Open,
+    /// The host responded that nothing listens there.
+    Closed,
+    Unreachable(String),
+}
+
+/// Probes members with the TLS settings of the command line.
+pub(super) struct Prober {
+    security: Security,
+    runtime: Runtime,
+}
+
+impl Prober {
+    pub(super) fn new(arguments: &Arguments) -> Result<Self, Failure> {
+        let text = |flag: &str| arguments.text(flag).to_owned();
+        let info = TlsInfo {
+            cert_file: text("cert"),
+            key_file: text("key"),
+            trusted_ca_file: text("cacert"),
+            ..TlsInfo::default()
+        };
+        let is_given = !info.cert_file.is_empty() || !info.trusted_ca_file.is_empty();
+        let security = if is_given {
+            Security::tls(&info).map_err(Failure::general)?
+        } else {
+            Security::default()
+        };
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .map_err(Failure::general)?;
+        Ok(Self { security, runtime })
+    }
+
+    /// Probes the peer and client URLs of all `members` concurrently.
+    pub(super) fn probe(&self, members: &[MemberRecord]) -> Vec<Probed> {
+        let probes = members.iter().map(async |record| {
+            let (evidence, detail) = self.evidence(record).await;
+            Probed {
+                record: record.clone(),
+                evidence,
+                detail,
+            }
+        });
+        self.runtime.block_on(join_all(probes))
+    }
+
+    /// The first of `urls` that accepts connections.
+    pub(super) fn first_open<'a>(&self, urls: &'a [String]) -> Option<&'a str> {
+        let ports = self.runtime.block_on(connect_all(urls));
+        let open = ports.iter().find(|(_, port)| matches!(port, Port::Open));
+        open.map(|(url, _)| *url)
+    }
+
+    async fn evidence(&self, record: &MemberRecord) -> (Evidence, String) {
+        let (clients, peers) = tokio::join!(
+            connect_all(&record.client_urls),
+            connect_all(&record.peer_urls)
+        );
+        let mut listening = None;
+        for (url, port) in &clients {
+            if matches!(port, Port::Open) {
+                match self.status(url).await {
+                    Ok(status) => return (Evidence::Running(status), (*url).to_owned()),
+                    Err(error) => listening = Some(format!("{url}: {error}")),
+                }
+            }
+        }
+        let open_peer = peers.iter().find(|(_, port)| matches!(port, Port::Open));
+        let open_peer = open_peer.map(|(url, _)| format!("{url} accepts connections"));
+        if let Some(detail) = listening.or(open_peer) {
+            return (Evidence::Listening, detail);
+        }
+        for (url, port) in peers.iter().chain(&clients) {
+            if let Port::Unreachable(error) = port {
+                return (Evidence::Unreachable, format!("{url}: {error}"));
+            }
+        }
+        (Evidence::Down, "connection refused".to_owned())
+    }
+
+    async fn status(&self, url: &str) -> Result<PeerStatus, String> {
+        let endpoint = url.parse::<Endpoint>().map_err(|error| error.to_string())?;
+        let client = Client::new(Config {
+            endpoints: vec![endpoint],
+            dial_timeout: TIMEOUT,
+            call_timeout: Some(TIMEOUT),
+            security: self.security.clone(),
+            ..Config::default()
+        });
+        let client = client.map_err(|error| error.to_string())?;
+        let status = client.status().await.map_err(|error| error.to_string())?;
+        let header = status.header.unwrap_or_default();
+        let identity = Metadata {
+            member: MemberId(header.member_id),
+            cluster: ClusterId(header.cluster_id),
+        };
+        let leader = (status.leader != 0).then_some(MemberId(status.leader));
+        let committed = Index(status.raft_index);
+        // etcd does not report its last entry; its commit index is a lower bound.
+        let metrics = client.metrics().await.unwrap_or_default();
+        let last = last_entry(&metrics).unwrap_or((Term(status.raft_term), committed));
+        let revision = Revision(header.revision);
+        Ok(PeerStatus::new(identity, leader, last, committed, revision))
+    }
+}
+
+async fn connect_all(urls: &[String]) -> Vec<(&str, Port)> {
+    let ports = urls.iter().map(async |url| {
+        let port = connect(url).await;
+        let unreachable = |error: io::Error| Port::Unreachable(files::words(&error));
+        (url.as_str(), port.unwrap_or_else(unreachable))
+    });
+    join_all(ports).await
+}
+
+async fn connect(url: &str) -> io::Result<Port> {
+    let url = Url::parse(url).map_err(io::Error::other)?;
+    if url.scheme.is_unix() {
+        return match with_timeout(UnixStream::connect(url.address())).await {
+            Ok(_) => Ok(Port::Open),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Port::Closed),
+            Err(error) if error.kind() == ErrorKind::ConnectionRefused => Ok(Port::Closed),
+            Err(error) => Err(error),
+        };
+    }
+    let addresses = with_timeout(tokio::net::lookup_host(url.address())).await?;
+    let attempts = addresses.map(async |address| {
+        match with_timeout(TcpStream::connect(address)).await {
+            Ok(_) => Ok(Port::Open),
+            Err(error) if error.kind() == ErrorKind::ConnectionRefused => Ok(Port::Closed),
+            // `localhost` resolves to `::1` even where IPv6 is off, and nothing can listen there.
+            Err(error) if address.ip().is_loopback() && error.kind() != ErrorKind::TimedOut => {
+                Ok(Port::Closed)
+            }
+            Err(error) => Err(error),
+        }
+    });
+    let attempts = join_all(attempts).await;
+    if attempts.iter().any(|port| matches!(port, Ok(Port::Open))) {
+        return Ok(Port::Open);
+    }
+    let failed = attempts.into_iter().find(Result::is_err);
+    failed.unwrap_or(Ok(Port::Closed))
+}
+
+async fn with_timeout<T>(operation: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    let result = tokio::time::timeout(TIMEOUT, operation).await;
+    result.map_err(|_| io::Error::from(ErrorKind::TimedOut))?
+}
+
+fn last_entry(metrics: &str) -> Option<(Term, Index)> {
+    let mut lines = metrics.lines();
+    let found = lines.find_map(|line| line.strip_prefix("quorate_log_last_index{term=\""))?;
+    let (term, index) = found.split_once("\"} ")?;
+    // Prometheus numbers may have an exponent.
+    let index = index.parse::<f64>().ok()? as u64;
+    Some((Term(term.parse().ok()?), Index(index)))
+}

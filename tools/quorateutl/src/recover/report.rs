@@ -1,0 +1,150 @@
+//! The text that `recover` prints: the member table, refusals and next steps.
+
+use std::time::Duration;
+
+use quorate_core::checkpoint::MemberRecord;
+use quorate_core::offline::{Evidence, Holding, Refusal, Survivor};
+use quorate_core::types::{Index, MemberId, Revision, Term};
+use quorate_core::wal::Metadata;
+use quorate_etcd_cli::go::duration;
+use quorate_etcd_cli::table::draw;
+
+use super::probe::Probed;
+
+const COLUMNS: [&str; 8] = [
+    "ID",
+    "NAME",
+    "ROLE",
+    "STATE",
+    "TERM",
+    "LAST ENTRY",
+    "COMMITTED",
+    "REVISION",
+];
+
+/// One row per member, with the state of its log where that is known.
+pub(super) fn table(survivor: &Survivor, others: &[Probed]) -> String {
+    let own = survivor.holding();
+    let numbers = ((own.last_term, own.last), own.committed, own.revision);
+    let mut rows = vec![row(survivor.own(), "this disk".to_owned(), Some(numbers))];
+    for other in others {
+        let (state, numbers) = match &other.evidence {
+            Evidence::Running(status) => {
+                let numbers = (status.last, status.committed, status.revision);
+                ("running", Some(numbers))
+            }
+            Evidence::Down => ("down", None),
+            Evidence::Unreachable => ("unreachable", None),
+            _ => ("running, status unknown", None),
+        };
+        let state = format!("{state}: {}", other.detail.replace(char::is_control, " "));
+        rows.push(row(&other.record, state, numbers));
+    }
+    draw(&COLUMNS, &rows)
+}
+
+fn row(
+    record: &MemberRecord,
+    state: String,
+    numbers: Option<((Term, Index), Index, Revision)>,
+) -> Vec<String> {
+    let role = if record.is_learner {
+        "learner"
+    } else {
+        "voter"
+    };
+    let id = format!("{:x}", record.id.0);
+    let mut row = vec![id, name(record), role.to_owned(), state];
+    match numbers {
+        Some(((term, last), committed, revision)) => {
+            row.extend([term.0, last.0, committed.0].map(|number| number.to_string()));
+            row.push(revision.0.to_string());
+        }
+        None => row.resize(COLUMNS.len(), "?".to_owned()),
+    }
+    row
+}
+
+fn name(record: &MemberRecord) -> String {
+    match record.name.as_str() {
+        "" => record.peer_urls.join(",").escape_debug().to_string(),
+        name => name.escape_debug().to_string(),
+    }
+}
+
+/// Why nothing was done, and what the operator can do.
+pub(super) fn refusal(refusal: &Refusal, others: &[Probed]) -> String {
+    let member = |id: &MemberId| match others.iter().find(|other| other.record.id == *id) {
+        Some(other) => format!("{:x} ({})", id.0, name(&other.record)),
+        None => format!("{:x}", id.0),
+    };
+    let members = |ids: &[MemberId]| ids.iter().map(member).collect::<Vec<_>>().join(", ");
+    let reason = match refusal {
+        Refusal::Replaced(id, found) => format!(
+            "the address of member {} now belongs to member {:x} of cluster {:x}, so the cluster \
+             was already recovered or has changed since this disk was written. Add this machine \
+             to that cluster as a new member",
+            member(id),
+            found.member.0,
+            found.cluster.0
+        ),
+        Refusal::QuorumIntact { available, quorum } => format!(
+            "the quorum is not lost: with this member, {available} voters are available and \
+             {quorum} are needed. Start this member again"
+        ),
+        Refusal::HasLeader(id) => format!(
+            "the cluster still has a leader, {}. If it lost its quorum just now, it steps down \
+             within two election timeouts: run the command again then",
+            member(id)
+        ),
+        Refusal::Unidentified(ids) => format!(
+            "a process is running at the address of {}, and may be serving clients. If the \
+             cluster works, start this member again. Otherwise stop that process, or pass \
+             --cacert, --cert and --key so that its status can be read",
+            members(ids)
+        ),
+        Refusal::NewerLog(id, (term, index)) => format!(
+            "member {} has more: entries up to {} of term {}. Run the command there",
+            member(id),
+            index.0,
+            term.0
+        ),
+        Refusal::Unreachable(ids) => {
+            let hex: Vec<String> = ids.iter().map(|id| format!("{:x}", id.0)).collect();
+            format!(
+                "cannot reach {}, which may be serving clients behind a network partition. Make \
+                 sure that each is powered off or destroyed, then add --assume-down={}",
+                members(ids),
+                hex.join(",")
+            )
+        }
+        other => format!("recovery is not safe: {other:?}"),
+    };
+    format!("{reason}; nothing was changed")
+}
+
+/// Which acknowledged writes the recovery may lose.
+pub(super) fn loss(holding: &Holding, others: &[Probed]) -> String {
+    let down = others.iter().map(|other| &other.evidence);
+    match down.filter(|evidence| **evidence == Evidence::Down).count() {
+        0 => "nothing: no other member has a longer log.".to_owned(),
+        down => format!(
+            "any writes that the {down} members that are down acknowledged and this one never \
+             received. Everything up to entry {} is here.",
+            holding.committed.0
+        ),
+    }
+}
+
+pub(super) fn next_steps(new: Metadata, took: Duration) -> String {
+    format!(
+        "\nDone in {}: cluster {:x} with member {:x}. Do not run this command on another member.\n\
+         1. Start this member with the same flags as before. It serves at once.\n\
+         2. On each other machine, stop the old member and move its data directory away.\n\
+         3. Add them one by one: quoratectl member add NAME --peer-urls URL --learner, start with \
+         --initial-cluster-state=existing, member promote.\n",
+        duration::format(took),
+        new.cluster.0,
+        new.member.0
+    )
+}

@@ -1,0 +1,175 @@
+//! Brings a copy of `member/snap/db` up to date from the WAL that belongs to it.
+//!
+//! That file is a checkpoint: writes since it was taken exist only in the WAL. The source may be
+//! the last copy of the data, or a read-only mount, so it is never modified.
+
+use std::fs::File;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use quorate_core::disk::{Content, Disk, DiskError, DiskErrorKind, DiskFile};
+use quorate_core::lease;
+use quorate_core::offline::Replay;
+use quorate_core::types::{Index, Term};
+use quorate_core::wal;
+use quorate_server::disk::Mapped;
+
+use crate::files;
+
+/// The state after the replay.
+pub(crate) struct Replayed {
+    pub(crate) state: Replay,
+    /// How many entries the checkpoint lacked.
+    pub(crate) entries: usize,
+    /// The term of the last of them.
+    pub(crate) term: Term,
+}
+
+/// The WAL directory next to a checkpoint that still has its original name: `../wal` as in a data
+/// directory, or `wal` in the same directory.
+pub(crate) fn find(checkpoint: &str) -> Option<PathBuf> {
+    let checkpoint = files::resolve(checkpoint).ok()?;
+    let directory = checkpoint.parent().filter(|_| checkpoint.ends_with("db"))?;
+    let member = directory.parent().filter(|_| directory.ends_with("snap"));
+    let mut candidates = member
+        .into_iter()
+        .chain([directory])
+        .map(|it| it.join("wal"));
+    candidates.find(|wal| files::segments(wal).is_ok_and(|segments| !segments.is_empty()))
+}
+
+/// Applies the entries that follow `checkpoint`, whose last entry has `index` and `term`. Returns
+/// `None` if there are none.
+///
+/// Entries past the recorded commit index are applied too: that index reaches the disk late, so
+/// they may hold acknowledged writes.
+pub(crate) fn replay(
+    checkpoint: Bytes,
+    (index, term): (Index, Term),
+    directory: &Path,
+) -> Result<Option<Replayed>, Box<dyn std::error::Error>> {
+    let options = wal::Options {
+        directory: directory
+            .to_str()
+            .ok_or("the path is not UTF-8")?
+            .to_owned(),
+        ..wal::Options::default()
+    };
+    let mut found = wal::recover(ReadOnly, options)?;
+    let at_checkpoint = found.wal.read_entries(index, index, u64::MAX)?;
+    let mut terms = at_checkpoint.iter().map(|entry| Term(entry.term));
+    // etcd 3.4 does not record the term in its database.
+    if term != Term(0) && terms.any(|found| found != term) {
+        return Err(format!("its entry {} has another term than the database", index.0).into());
+    }
+    let entries = found
+        .wal
+        .read_entries(index.next(), Index(u64::MAX), u64::MAX)?;
+    let Some(last) = entries.last() else {
+        if found.hard_state.commit > index.0 {
+            return Err(format!("it no longer holds entry {}", index.next().0).into());
+        }
+        return Ok(None);
+    };
+    let checkpoint = Some(Content::from(checkpoint));
+    let mut state = Replay::begin(checkpoint, lease::Config::default(), usize::MAX)?;
+    let owner = found.metadata.member;
+    let has_owner = |state: &Replay| state.members().iter().any(|member| member.id == owner);
+    let was_member = has_owner(&state);
+    for entry in &entries {
+        state.apply(entry)?;
+    }
+    if !was_member && !has_owner(&state) {
+        return Err(format!("its member {:x} is not in the database's cluster", owner.0).into());
+    }
+    Ok(Some(Replayed {
+        state,
+        entries: entries.len(),
+        term: Term(last.term),
+    }))
+}
+
+/// A disk that reads files and discards all changes, such as the repair of a torn WAL tail. WAL
+/// recovery reads only the part of a segment that it found intact, so it never misses them.
+struct ReadOnly;
+
+/// A file of [`ReadOnly`].
+struct ReadOnlyFile(Bytes);
+
+impl Disk for ReadOnly {
+    type File = ReadOnlyFile;
+
+    fn list(&self, directory: &str) -> Result<Vec<String>, DiskError> {
+        let segments = files::segments(Path::new(directory));
+        let segments = segments.map_err(|error| failed("list", directory, &error))?;
+        let names = segments
+            .iter()
+            .filter_map(|path| path.file_name()?.to_str());
+        Ok(names.map(str::to_owned).collect())
+    }
+
+    fn open(&mut self, path: &str) -> Result<ReadOnlyFile, DiskError> {
+        let mapped = File::open(path).and_then(|file| Mapped::new(&file));
+        let mapped = mapped.map_err(|error| failed("open", path, &error))?;
+        Ok(ReadOnlyFile(mapped.bytes()))
+    }
+
+    fn create(&mut self, _: &str, _: u64) -> Result<ReadOnlyFile, DiskError> {
+        Ok(ReadOnlyFile(Bytes::new()))
+    }
+
+    fn make_directory(&mut self, _: &str) -> Result<(), DiskError> {
+        Ok(())
+    }
+
+    fn rename(&mut self, _: &str, _: &str) -> Result<(), DiskError> {
+        Ok(())
+    }
+
+    fn remove(&mut self, _: &str) -> Result<(), DiskError> {
+        Ok(())
+    }
+
+    fn sync_directory(&mut self, _: &str) -> Result<(), DiskError> {
+        Ok(())
+    }
+}
+
+impl DiskFile for ReadOnlyFile {
+    fn length(&self) -> u64 {
+        self.0.len() as u64
+    }
+
+    fn read(&self) -> Result<Bytes, DiskError> {
+        Ok(self.0.clone())
+    }
+
+    fn content(&self) -> Result<Content, DiskError> {
+        Ok(Content::from(self.0.clone()))
+    }
+
+    fn write_at(&mut self, _: u64, _: &[u8]) -> Result<(), DiskError> {
+        Ok(())
+    }
+
+    fn truncate(&mut self, _: u64) -> Result<(), DiskError> {
+        Ok(())
+    }
+
+    fn sync(&mut self) -> Result<(), DiskError> {
+        Ok(())
+    }
+}
+
+fn failed(operation: &'static str, path: &str, error: &io::Error) -> DiskError {
+    DiskError {
+        operation,
+        path: path.to_owned(),
+        kind: match error.kind() {
+            ErrorKind::NotFound => DiskErrorKind::NotFound,
+            _ => DiskErrorKind::Failed,
+        },
+        message: files::words(error),
+    }
+}

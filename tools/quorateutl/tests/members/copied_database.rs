@@ -1,0 +1,129 @@
+//! Restoring `member/snap/db` of a killed member, a checkpoint that lacks the latest writes.
+
+use std::path::{Path, PathBuf};
+
+use tempfile::TempDir;
+
+use crate::backup::refused;
+use crate::quorateutl;
+use crate::recover::{count, put};
+use crate::support::Member;
+
+/// A killed member with revision 2 in its checkpoint and revision 3 only in its WAL.
+async fn killed_member() -> Member {
+    let mut member = Member::alone();
+    put(&member, "k-old").await;
+    assert!(member.terminate().success());
+    member.start();
+    put(&member, "k-new").await;
+    member.kill();
+    member
+}
+
+/// Restores `file` as the data of `members[number]`, and returns the log.
+fn restore(file: &Path, members: &[Member], number: usize, more: &[&str]) -> String {
+    let cluster = members
+        .iter()
+        .map(|it| format!("{}={}", it.name, it.peer_url));
+    let cluster = cluster.collect::<Vec<_>>().join(",");
+    let (member, data) = (&members[number], members[number].data_dir());
+    let mut arguments = vec!["snapshot", "restore", "--skip-hash-check"];
+    arguments.extend([file.to_str().unwrap(), "--data-dir", data.to_str().unwrap()]);
+    arguments.extend(["--name", &member.name, "--initial-cluster", &cluster]);
+    arguments.extend(["--initial-advertise-peer-urls", &member.peer_url]);
+    arguments.extend(more);
+    let output = quorateutl(Path::new("."), &arguments);
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stderr).unwrap()
+}
+
+/// Restores `file` as a cluster of one. Returns the log and the number of restored keys.
+async fn restore_alone(file: &Path, more: &[&str]) -> (String, i64) {
+    let mut members = Member::cluster(1);
+    let log = restore(file, &members, 0, more);
+    members[0].start();
+    (log, count(&members[0]).await)
+}
+
+fn checkpoint(member: &Member) -> PathBuf {
+    member.data_dir().join("member/snap/db")
+}
+
+fn copy_without_wal(member: &Member, directory: &TempDir) -> PathBuf {
+    let copy = directory.path().join("db");
+    std::fs::copy(checkpoint(member), &copy).unwrap();
+    copy
+}
+
+fn first_segment(member: &Member) -> PathBuf {
+    let name = "member/wal/0000000000000000-0000000000000000.wal";
+    member.data_dir().join(name)
+}
+
+#[tokio::test]
+async fn the_wal_next_to_the_file_is_replayed_and_left_unchanged() {
+    let member = killed_member().await;
+    let modified = || {
+        first_segment(&member)
+            .metadata()
+            .unwrap()
+            .modified()
+            .unwrap()
+    };
+    let before = modified();
+    let (log, keys) = restore_alone(&checkpoint(&member), &[]).await;
+    assert_eq!(keys, 2, "{log}");
+    assert!(
+        log.contains(r#""revision": 3"#) && !log.contains("warn"),
+        "{log}"
+    );
+    assert_eq!(modified(), before);
+}
+
+#[tokio::test]
+async fn a_copy_without_its_wal_is_restored_with_a_warning() {
+    let (member, directory) = (killed_member().await, TempDir::new().unwrap());
+    let copy = copy_without_wal(&member, &directory);
+    let (log, keys) = restore_alone(&copy, &[]).await;
+    assert_eq!(keys, 1, "{log}");
+    assert!(log.contains("recent writes may be missing"), "{log}");
+    assert!(log.contains(r#""revision": 2"#), "{log}");
+
+    let wal = member.data_dir().join("member/wal");
+    let (log, keys) = restore_alone(&copy, &["--source-wal-dir", wal.to_str().unwrap()]).await;
+    assert_eq!(keys, 2, "{log}");
+}
+
+#[tokio::test]
+async fn an_unusable_wal_is_reported_and_never_applied() {
+    let (member, stranger) = (killed_member().await, killed_member().await);
+    let (file, wal) = (checkpoint(&member), stranger.data_dir().join("member/wal"));
+    let directory = TempDir::new().unwrap();
+    let mut arguments = vec!["snapshot", "restore", "--skip-hash-check"];
+    arguments.extend([
+        file.to_str().unwrap(),
+        "--source-wal-dir",
+        wal.to_str().unwrap(),
+    ]);
+    let error = refused(directory.path(), &arguments, 1);
+    assert!(error.contains("cannot replay the WAL"), "{error}");
+    assert_eq!(directory.path().read_dir().unwrap().count(), 0);
+
+    std::fs::write(first_segment(&member), [7; 4096]).unwrap();
+    let (log, keys) = restore_alone(&file, &[]).await;
+    assert_eq!(keys, 1, "{log}");
+    assert!(log.contains("recent writes may be missing"), "{log}");
+}
+
+#[tokio::test]
+async fn members_restored_with_and_without_the_wal_do_not_form_one_cluster() {
+    let (source, directory) = (killed_member().await, TempDir::new().unwrap());
+    let mut members = Member::cluster(3);
+    restore(&checkpoint(&source), &members, 0, &[]);
+    restore(&checkpoint(&source), &members, 1, &[]);
+    restore(&copy_without_wal(&source, &directory), &members, 2, &[]);
+    members.iter_mut().for_each(Member::launch);
+    members[0].wait_ready();
+    assert_eq!(count(&members[0]).await, 2);
+    members[2].wait_for_log("cluster ID mismatch");
+}
