@@ -12,6 +12,11 @@ use crate::files::segments;
 /// What the directory is called that holds the old data.
 const NAME: &str = "before-recovery";
 
+/// A file in that directory that exists until the recovery has finished, and names the WAL
+/// directory. Without it, a later run with the wrong `--wal-dir` would see no WAL, and put the old
+/// database back over the new one.
+const UNFINISHED: &str = "unfinished";
+
 /// Where old data go.
 #[derive(Debug)]
 pub(super) struct Aside {
@@ -71,6 +76,7 @@ impl Aside {
         let (mut snap_files, segments) = (files_in(&snap)?, segments(&self.log)?);
         let [in_data, in_wal] = self.kept_logs();
         let linked = link_into(&snap_files, &self.place.join(DIRECTORY))
+            .and_then(|()| self.mark_unfinished())
             .and_then(|()| {
                 link_into(&segments, &in_data).or_else(|_| link_into(&segments, &in_wal))
             })
@@ -89,6 +95,24 @@ impl Aside {
         snap_files.iter().try_for_each(std::fs::remove_file)
     }
 
+    fn mark_unfinished(&self) -> io::Result<()> {
+        let marker = self.place.join(UNFINISHED);
+        std::fs::write(&marker, self.log.as_os_str().as_encoded_bytes())?;
+        sync(&marker)
+    }
+
+    fn is_unfinished(&self) -> bool {
+        let named = std::fs::read(self.place.join(UNFINISHED));
+        named.is_ok_and(|named| named == self.log.as_os_str().as_encoded_bytes())
+    }
+
+    /// Records that the new data is complete, so that the old data is never put back.
+    pub(super) fn finish(&self) -> Result<(), Failure> {
+        let marker = self.place.join(UNFINISHED);
+        let removed = std::fs::remove_file(&marker).and_then(|()| sync(&self.place));
+        removed.map_err(|error| Failure::general(format!("remove {}: {error}", marker.display())))
+    }
+
     /// Puts back what a recovery that did not end has left aside. Says whether there was one.
     pub(super) fn put_back(&self) -> Result<bool, Failure> {
         let entries = std::fs::read_dir(&self.data).map_err(Failure::general)?;
@@ -104,6 +128,9 @@ impl Aside {
             data: self.data.clone(),
             log: self.log.clone(),
         };
+        if !left.is_unfinished() {
+            return Ok(false);
+        }
         left.restore().map_err(|error| {
             let place = left.place.display();
             Failure::general(format!(
@@ -188,6 +215,6 @@ fn is_same_file(one: &Path, other: &Path) -> bool {
     inode(one).is_some_and(|one| inode(other) == Some(one))
 }
 
-fn sync(directory: &Path) -> io::Result<()> {
-    std::fs::File::open(directory)?.sync_all()
+fn sync(path: &Path) -> io::Result<()> {
+    std::fs::File::open(path)?.sync_all()
 }

@@ -119,7 +119,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let written = aside.log_written_at();
     output::write(&format!(
         "\nKept: all {} entries and {} revisions that this disk holds.\n\
-         Lost: {loss}\n      This disk was last written to {written}.\n\
+         Lost: {loss}\n      This disk was last written {written}.\n\
          Then: a new cluster of this member alone. The other members cannot come back with their old data.\n      The old \
          data of this member stay in {}.\n",
         holding.last.0,
@@ -159,6 +159,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
             "{error}; run the command again: it begins with the old data"
         ))
     })?;
+    aside.finish()?;
     output::write(&report::next_steps(own, begun.elapsed()));
     Ok(())
 }

@@ -226,7 +226,16 @@ async fn an_interrupted_recovery_is_undone_by_the_next_run() {
     members[2].kill();
     let data = members[0].data_dir();
     assert!(recover(&data, "yes").0);
-    // The new WAL is the last thing that a recovery writes.
+    let new_database = std::fs::read(data.join("member/snap/db")).unwrap();
+    let wrong_wal = ["recover", "--data-dir", ".", "--wal-dir", "elsewhere"];
+    refused(&data, &wrong_wal, 1);
+    assert!(std::fs::read(data.join("member/snap/db")).unwrap() == new_database);
+
+    // Go back to the moment before the new WAL was in place.
+    let mut entries = data.read_dir().unwrap().map(|entry| entry.unwrap().path());
+    let old_data = entries.find(|path| !path.ends_with("member")).unwrap();
+    let wal = data.join("member/wal").canonicalize().unwrap();
+    std::fs::write(old_data.join("unfinished"), wal.to_str().unwrap()).unwrap();
     for segment in data.join("member/wal").read_dir().unwrap() {
         let segment = segment.unwrap().path();
         if segment.extension().is_some_and(|it| it == "wal") {
