@@ -171,6 +171,22 @@ next() {
     rm -r /tmp/next
 }
 
+# Runs a command as if the package adduser had been removed.
+without_adduser() {
+    mv /usr/sbin/adduser /usr/sbin/deluser /tmp
+    "$@"
+    mv /tmp/adduser /tmp/deluser /usr/sbin
+}
+
+# Waits until the directory holds a file with a matching name.
+await_file() {
+    for _ in $(seq 300); do
+        [ -z "$(find "$1" -name "$2")" ] || return 0
+        sleep 0.1
+    done
+    fail "there is no $2 in $1"
+}
+
 echo "== archive"
 mkdir /tmp/archive
 tar -C /tmp/archive --strip-components=1 -xzf quorate-v*.tar.gz
@@ -224,6 +240,47 @@ dpkg --remove quorate
 [ -d /var/lib/quorate/data/member ] || fail "removing the package removed its data"
 dpkg --purge quorate
 [ ! -e /var/lib/quorate ] || fail "data of a purged package are left"
+! getent passwd quorate >/dev/null || fail "the user of a purged package is left"
+
+echo "== Debian package quorate, with the documented directories"
+for file in ./quorate_*.deb ./quorate-etcd_*.deb; do
+    dpkg-deb --field "$file" Depends | grep -w adduser >/dev/null || fail "$file does not depend on adduser"
+done
+mkdir /var/lib/quorate
+mount -t tmpfs tmpfs /var/lib/quorate
+dpkg -i "$package"
+install -d -o quorate -g quorate /mnt/backups /srv/wal
+$boots || install -d -o quorate -g quorate /var/log/quorate
+cat >>/etc/quorate/quorate.yml <<'END'
+backup-dir: /mnt/backups
+wal-dir: /srv/wal/quorate
+log-outputs: [/var/log/quorate/etcd.log]
+END
+start_service quorate
+"$ctl" put from directories
+await_file /mnt/backups '*.db'
+await_file /srv/wal '*.wal'
+await_file /var/log/quorate etcd.log
+stop_service quorate
+quorateutl backup verify /mnt/backups
+if $boots; then
+    echo AWS_REGION=from-the-file >/etc/default/quorate
+    start_service quorate
+    grep -qz '^AWS_REGION=from-the-file$' "/proc/$(systemctl show --property=MainPID --value quorate)/environ" ||
+        fail "the service does not read /etc/default/quorate"
+    stop_service quorate
+else
+    echo "not tested: the unit's sandbox, because systemd is not running"
+fi
+dpkg --remove quorate
+mkdir /var/lib/quorate/backups
+mount -t tmpfs tmpfs /var/lib/quorate/backups
+touch /var/lib/quorate/backups/kept
+without_adduser dpkg --purge quorate
+[ ! -e /var/lib/quorate/data ] || fail "a purge left data on a mounted volume"
+[ -e /var/lib/quorate/backups/kept ] || fail "a purge emptied a volume below the data directory"
+[ ! -e /var/log/quorate ] || fail "a purge left the logs"
+[ -n "$(ls -A /mnt/backups)" ] || fail "a purge removed the backups"
 
 echo "== Debian package quorate-etcd, in place of etcd-server"
 dpkg -i ./etcd-server_*.deb
@@ -257,5 +314,11 @@ cmp /etc/default/etcd /tmp/customised
 [ -d /var/lib/etcd/default/member ] || fail "removing the package removed its data"
 dpkg --purge quorate-etcd
 [ -d /var/lib/etcd/default/member ] || fail "purging a package that is not in use removed data"
+
+echo "== Debian package quorate-etcd, purged without adduser"
+dpkg -i "$package"
+dpkg --remove quorate-etcd
+without_adduser dpkg --purge quorate-etcd
+[ ! -e /var/lib/etcd ] || fail "data of a purged package are left"
 
 echo "all packages were installed, used, replaced and removed"
