@@ -1,0 +1,74 @@
+//! The retry policy for S3 requests: capped exponential backoff with jitter.
+//!
+//! The policy is pure. The caller supplies the elapsed time and the random number, and sleeps.
+
+use std::time::Duration;
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct RetryPolicy {
+    /// Includes the first attempt.
+    pub(super) attempts_max: u32,
+    pub(super) backoff_first: Duration,
+    pub(super) backoff_max: Duration,
+    /// No attempt starts later than this after the first. It bounds attempts that time out.
+    pub(super) elapsed_max: Duration,
+}
+
+impl Default for RetryPolicy {
+    /// Waits 8 to 16 seconds in total: longer than a burst of throttling, and short enough to
+    /// report a wrong endpoint promptly.
+    fn default() -> Self {
+        Self {
+            attempts_max: 9,
+            backoff_first: Duration::from_millis(100),
+            backoff_max: Duration::from_secs(5),
+            elapsed_max: Duration::from_secs(120),
+        }
+    }
+}
+
+impl RetryPolicy {
+    /// The delay before the next attempt after `failures` transient failures, or `None` to give up.
+    /// `jitter` is uniform in `0.0..=1.0`. It varies only half of the delay, so that the attempts
+    /// always span a minimum time.
+    pub(super) fn backoff(
+        &self,
+        failures: u32,
+        elapsed: Duration,
+        jitter: f64,
+    ) -> Option<Duration> {
+        let factor = 2_u32.saturating_pow(failures.saturating_sub(1));
+        let ceiling = self.backoff_first.saturating_mul(factor);
+        let half = ceiling.min(self.backoff_max) / 2;
+        let delay = half + half.mul_f64(jitter);
+        (failures < self.attempts_max && elapsed + delay <= self.elapsed_max).then_some(delay)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn delays_ms(jitter: f64) -> Vec<u128> {
+        let policy = RetryPolicy::default();
+        let delays = (1..).map_while(|failures| policy.backoff(failures, Duration::ZERO, jitter));
+        delays.map(|delay| delay.as_millis()).collect()
+    }
+
+    #[test]
+    fn delays_double_up_to_the_cap_and_jitter_varies_half_of_each() {
+        assert_eq!(delays_ms(1.0), [100, 200, 400, 800, 1600, 3200, 5000, 5000]);
+        assert_eq!(delays_ms(0.0), [50, 100, 200, 400, 800, 1600, 2500, 2500]);
+    }
+
+    #[test]
+    fn only_the_deadline_limits_unlimited_attempts() {
+        let policy = RetryPolicy {
+            attempts_max: u32::MAX,
+            ..RetryPolicy::default()
+        };
+        let backoff = |elapsed| policy.backoff(1000, Duration::from_secs(elapsed), 1.0);
+        assert_eq!(backoff(115), Some(policy.backoff_max));
+        assert_eq!(backoff(116), None);
+    }
+}
