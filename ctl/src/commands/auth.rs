@@ -1,9 +1,10 @@
-//! `auth enable`, `auth disable` and `auth status`.
+//! `auth enable`, `auth disable`, `auth status` and `auth init`.
 
 use std::ffi::OsString;
 
 use clap::{Args, Subcommand};
 use quorate_net::client::{Client, ClientError};
+use quorate_proto::authpb::UserAddOptions;
 use quorate_proto::etcdserverpb as pb;
 
 use crate::failure::{Exit, Failure, describe};
@@ -37,6 +38,14 @@ enum AuthCommand {
         #[arg(hide = true)]
         args: Vec<OsString>,
     },
+    /// Creates the root user and enables authentication, unless it is already enabled (not in etcdctl)
+    Init {
+        /// Password to give the root user
+        #[arg(long, default_value = "")]
+        root_password: String,
+        #[arg(hide = true)]
+        args: Vec<OsString>,
+    },
 }
 
 impl Auth {
@@ -46,6 +55,10 @@ impl Auth {
             AuthCommand::Enable { args } => ("enable", args),
             AuthCommand::Disable { args } => ("disable", args),
             AuthCommand::Status { args } => ("status", args),
+            AuthCommand::Init { root_password, .. } if root_password.is_empty() => {
+                return Err(Failure::arguments("auth init requires --root-password"));
+            }
+            AuthCommand::Init { args, .. } => ("init", args),
         };
         if !args.is_empty() {
             let words = format!("auth {name} command does not accept any arguments");
@@ -70,6 +83,14 @@ impl Auth {
                     answer.map_err(|error| Failure::new(Exit::General, describe(&error)))?;
                 session.printer.print(Answer::AuthStatus(&response))
             }
+            AuthCommand::Init { root_password, .. } => {
+                if is_enabled(client).await.map_err(call)? {
+                    return output::write(b"Authentication is already enabled\n");
+                }
+                set_up_root(client, root_password).await.map_err(call)?;
+                enable(client).await.map_err(call)?;
+                output::write(b"Authentication Enabled\n")
+            }
         }
     }
 }
@@ -84,10 +105,51 @@ async fn enable(client: &Client) -> Result<(), ClientError> {
             Err(error) => return Err(error),
         }
         let name = ROOT.to_string();
-        client.role_add(pb::AuthRoleAddRequest { name }).await?;
+        match client.role_add(pb::AuthRoleAddRequest { name }).await {
+            // An interrupted run can leave the role without the grant.
+            Err(error) if error.to_string() != "etcdserver: role name already exists" => {
+                return Err(error);
+            }
+            _ => {}
+        }
         let (user, role) = (ROOT.to_string(), ROOT.to_string());
         client
             .user_grant_role(pb::AuthUserGrantRoleRequest { user, role })
             .await?;
     }
+}
+
+/// Works without credentials: a server rejects a caller only when authentication is enabled.
+async fn is_enabled(client: &Client) -> Result<bool, ClientError> {
+    const REJECTIONS: [&str; 3] = [
+        "etcdserver: user name is empty",
+        "etcdserver: user name not found",
+        "etcdserver: permission denied",
+    ];
+    match client.auth_status(pb::AuthStatusRequest {}).await {
+        Ok(status) => Ok(status.enabled),
+        Err(error) if REJECTIONS.contains(&error.to_string().as_str()) => Ok(true),
+        Err(error) => Err(error),
+    }
+}
+
+/// Creates the root user, or resets its password: enabling authentication with an unknown password
+/// would lock the caller out.
+async fn set_up_root(client: &Client, password: String) -> Result<(), ClientError> {
+    let add = pb::AuthUserAddRequest {
+        name: ROOT.to_string(),
+        password: password.clone(),
+        options: Some(UserAddOptions { no_password: false }),
+        ..pb::AuthUserAddRequest::default()
+    };
+    match client.user_add(add).await {
+        Err(error) if error.to_string() == "etcdserver: user name already exists" => {}
+        result => return result.map(drop),
+    }
+    let change = pb::AuthUserChangePasswordRequest {
+        name: ROOT.to_string(),
+        password,
+        ..pb::AuthUserChangePasswordRequest::default()
+    };
+    client.user_change_password(change).await.map(drop)
 }
