@@ -24,15 +24,20 @@ image:
   # Names of secrets.
   pullSecrets: []
 
-# Members. To grow, first run `etcdctl member add`, then raise this by one: see docs/install.md.
+# The number of members. Run `etcdctl member add` or `member remove` before changing it: see docs/install.md.
 replicaCount: 1
+# Pods whose members were removed with `etcdctl member remove`. Lowering replicaCount is refused unless they are listed.
+removedMembers: []
+# Changing auth.peer.secureTransport, containerPorts.peer or clusterDomain changes the peer URLs, which the cluster stores.
+# That is refused unless this is true; run `etcdctl member update` for each member as it restarts.
+allowPeerUrlChange: false
 # "new" when the chart is installed and "existing" when it is upgraded, if empty.
 initialClusterState: ""
 initialClusterToken: etcd-cluster-k8s
 
 auth:
   rbac:
-    # Adds the user root and turns permissions on, after the installation. Not for volumes of an earlier one, which have it.
+    # A job creates the root user and enables authentication after each install and upgrade, unless it is already enabled.
     create: true
     # Made and kept in a secret if empty.
     rootPassword: ""
@@ -40,6 +45,11 @@ auth:
     existingSecretPasswordKey: etcd-root-password
     # Without effect: no client needs a user if create is false.
     allowNoneAuthentication: true
+    # The job shares the members' scheduling and security values, but not these.
+    job:
+      podAnnotations: {}
+      podLabels: {}
+      resources: {}
   token:
     # "simple", or "jwt" with a key in a secret. Only the latter outlives the restart of a member.
     type: simple
@@ -65,6 +75,8 @@ auth:
     enableAuthentication: false
     certFilename: tls.crt
     certKeyFilename: tls.key
+    # Members verify each other with this CA, so the certificate must allow both server and client authentication.
+    # Empty selects the image's public CAs.
     caFilename: ca.crt
 
 logLevel: info
@@ -80,6 +92,7 @@ args: []
 
 updateStrategy:
   type: RollingUpdate
+# OrderedReady cannot start more than one member: the first is not ready without a quorum.
 podManagementPolicy: Parallel
 podAnnotations: {}
 podLabels: {}
@@ -191,6 +204,7 @@ pdb:
 serviceAccount:
   create: true
   name: ""
+  # For backups to S3 on EKS: eks.amazonaws.com/role-arn. See docs/s3.md.
   annotations: {}
   labels: {}
   automountServiceAccountToken: false

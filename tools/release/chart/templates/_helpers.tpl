@@ -7,8 +7,8 @@
 
 {{/* What selects the members; it never changes. */}}
 {{- define "quorate.selector" -}}
-app.kubernetes.io/name: {{ .Values.nameOverride | default .Chart.Name }}
-app.kubernetes.io/instance: {{ .Release.Name }}
+app.kubernetes.io/name: {{ .Values.nameOverride | default .Chart.Name | quote }}
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
 app.kubernetes.io/component: etcd
 {{- end -}}
 
@@ -39,7 +39,7 @@ annotations: {{- toYaml . | nindent 2 }}
 {{- with concat .Values.global.imagePullSecrets .Values.image.pullSecrets }}
 imagePullSecrets:
 {{- range . }}
-  - name: {{ . }}
+  - {{ kindIs "map" . | ternary . (dict "name" (toString .)) | toJson }}
 {{- end }}
 {{- end }}
 {{- end -}}
@@ -61,6 +61,28 @@ imagePullSecrets:
 {{ include "quorate.name" . }}-headless.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
 {{- end -}}
 
+{{/* The value of --initial-cluster: one entry for each pod. */}}
+{{- define "quorate.initialCluster" -}}
+{{- $members := list -}}
+{{- range $ordinal := until (int .Values.replicaCount) -}}
+{{- $pod := printf "%s-%d" (include "quorate.name" $) $ordinal -}}
+{{- $url := printf "%s://%s.%s:%d" (include "quorate.peerScheme" $) $pod (include "quorate.domain" $) (int $.Values.containerPorts.peer) -}}
+{{- $members = append $members (printf "%s=%s" $pod $url) -}}
+{{- end -}}
+{{- join "," $members -}}
+{{- end -}}
+
+{{/* A single member without a volume restarts empty and has no cluster to join, so it is always new. */}}
+{{- define "quorate.initialClusterState" -}}
+{{- $isEphemeral := and (eq (int .Values.replicaCount) 1) (not .Values.persistence.enabled) -}}
+{{- .Values.initialClusterState | default (ternary "existing" "new" (and .Release.IsUpgrade (not $isEphemeral))) -}}
+{{- end -}}
+
+{{/* A string or an integer as text. Helm reads numbers as floats, which print as 1e+06. */}}
+{{- define "quorate.text" -}}
+{{- kindIs "string" . | ternary . (int64 .) -}}
+{{- end -}}
+
 {{/* The port of /metrics and the probes, which have no certificate. */}}
 {{- define "quorate.pages" -}}
 {{- ternary "metrics" "client" (or .Values.metrics.useSeparateEndpoint .Values.auth.client.enableAuthentication) -}}
@@ -75,16 +97,41 @@ imagePullSecrets:
 {{- if and .secureTransport (not .useAutoTLS) }}yes{{ end -}}
 {{- end -}}
 
+{{/* Whether a side requires client certificates. That needs a CA, which only a secret can provide. */}}
+{{- define "quorate.mutualTLS" -}}
+{{- if and .enableAuthentication (include "quorate.certificates" .) }}yes{{ end -}}
+{{- end -}}
+
 {{/* Variables for the TLS of one side: dict "of" (its values) "at" (folder) "prefix" (of variables) */}}
 {{- define "quorate.tls" -}}
 {{- if and .of.secureTransport .of.useAutoTLS }}
 - { name: ETCD_{{ .prefix }}AUTO_TLS, value: "true" }
 {{- else if .of.secureTransport }}
-- { name: ETCD_{{ .prefix }}CERT_FILE, value: {{ .at }}/{{ .of.certFilename }} }
-- { name: ETCD_{{ .prefix }}KEY_FILE, value: {{ .at }}/{{ .of.certKeyFilename }} }
+- { name: ETCD_{{ .prefix }}CERT_FILE, value: {{ printf "%s/%s" .at .of.certFilename | quote }} }
+- { name: ETCD_{{ .prefix }}KEY_FILE, value: {{ printf "%s/%s" .at .of.certKeyFilename | quote }} }
 {{- if .of.enableAuthentication }}
 - { name: ETCD_{{ .prefix }}CLIENT_CERT_AUTH, value: "true" }
-- { name: ETCD_{{ .prefix }}TRUSTED_CA_FILE, value: {{ .at }}/{{ .of.caFilename }} }
+- { name: ETCD_{{ .prefix }}TRUSTED_CA_FILE, value: {{ printf "%s/%s" .at .of.caFilename | quote }} }
+{{- end }}
+{{- end }}
+{{- end -}}
+
+{{/*
+The CA that a member verifies the peers that it dials with, which it needs even without enableAuthentication.
+Left out if the values already configure a CA, or if the secret has none because a public CA issued the certificate.
+*/}}
+{{- define "quorate.peerCA" -}}
+{{- $peer := .Values.auth.peer -}}
+{{- $overrides := list .Values.extraEnvVars .Values.command .Values.args | toJson -}}
+{{- $isConfigured := regexMatch "(?i)peer.trusted.ca.file" $overrides -}}
+{{- if and (include "quorate.certificates" $peer) $peer.existingSecret $peer.caFilename (not $peer.enableAuthentication) (not $isConfigured) -}}
+{{- $files := (lookup "v1" "Secret" .Release.Namespace $peer.existingSecret).data -}}
+{{- if or (not $files) (get $files $peer.caFilename) }}
+- { name: ETCD_PEER_TRUSTED_CA_FILE, value: {{ printf "/etc/quorate/peer/%s" $peer.caFilename | quote }} }
+{{- /* A CA also turns on a reverse DNS check of connecting peers, which only enableAuthentication asks for. */}}
+{{- if not (regexMatch "(?i)peer.skip.client.san" $overrides) }}
+- { name: ETCD_PEER_SKIP_CLIENT_SAN_VERIFICATION, value: "true" }
+{{- end }}
 {{- end }}
 {{- end }}
 {{- end -}}

@@ -4,8 +4,8 @@
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
-  name: {{ $name }}
-  namespace: {{ .podMonitor.namespace | default $.Release.Namespace }}
+  name: {{ $name | quote }}
+  namespace: {{ .podMonitor.namespace | default $.Release.Namespace | quote }}
   labels:
     {{- include "quorate.labels" $ | nindent 4 }}
     {{- with .podMonitor.additionalLabels }}
@@ -15,14 +15,14 @@ spec:
   # Alert rules for etcd look for a job with such a name.
   jobLabel: app.kubernetes.io/component
   namespaceSelector:
-    matchNames: [{{ $.Release.Namespace }}]
+    matchNames: [{{ $.Release.Namespace | quote }}]
   selector:
     matchLabels: {{- include "quorate.selector" $ | nindent 6 }}
   podMetricsEndpoints:
     - port: {{ include "quorate.pages" $ }}
       path: /metrics
-      interval: {{ .podMonitor.interval }}
-      scrapeTimeout: {{ .podMonitor.scrapeTimeout }}
+      interval: {{ .podMonitor.interval | quote }}
+      scrapeTimeout: {{ .podMonitor.scrapeTimeout | quote }}
       {{- if and (eq (include "quorate.pages" $) "client") $.Values.auth.client.secureTransport }}
       scheme: https
       tlsConfig:
@@ -37,8 +37,8 @@ spec:
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
-  name: {{ $name }}
-  namespace: {{ .prometheusRule.namespace | default $.Release.Namespace }}
+  name: {{ $name | quote }}
+  namespace: {{ .prometheusRule.namespace | default $.Release.Namespace | quote }}
   labels:
     {{- include "quorate.labels" $ | nindent 4 }}
     {{- with .prometheusRule.additionalLabels }}
@@ -47,7 +47,7 @@ metadata:
 spec:
   {{- if .prometheusRule.rules }}
   groups:
-    - name: {{ $name }}
+    - name: {{ $name | quote }}
       rules: {{- toYaml .prometheusRule.rules | nindent 8 }}
   {{- else }}
   {{- $.Files.Get "alerts.yaml" | nindent 2 }}

@@ -4,8 +4,8 @@
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: {{ $name }}
-  namespace: {{ $.Release.Namespace }}
+  name: {{ $name | quote }}
+  namespace: {{ $.Release.Namespace | quote }}
   labels: {{- include "quorate.labels" $ | nindent 4 }}
 spec:
   {{- if .maxUnavailable }}
@@ -23,8 +23,8 @@ spec:
 apiVersion: v1
 kind: ServiceAccount
 metadata:
-  name: {{ include "quorate.serviceAccount" $ }}
-  namespace: {{ $.Release.Namespace }}
+  name: {{ include "quorate.serviceAccount" $ | quote }}
+  namespace: {{ $.Release.Namespace | quote }}
   labels:
     {{- include "quorate.labels" $ | nindent 4 }}
     {{- with .labels }}
@@ -39,8 +39,8 @@ automountServiceAccountToken: {{ .automountServiceAccountToken }}
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
-  name: {{ $name }}
-  namespace: {{ .Release.Namespace }}
+  name: {{ $name | quote }}
+  namespace: {{ .Release.Namespace | quote }}
   labels: {{- include "quorate.labels" . | nindent 4 }}
 spec:
   podSelector:

@@ -7,73 +7,85 @@
 apiVersion: v1
 kind: Secret
 metadata:
-  name: {{ $secret }}
-  namespace: {{ .Release.Namespace }}
+  name: {{ $secret | quote }}
+  namespace: {{ .Release.Namespace | quote }}
   labels: {{- include "quorate.labels" . | nindent 4 }}
   annotations:
     # Volumes outlive the release, and with them the password.
     helm.sh/resource-policy: keep
 data:
-  {{ $key }}: {{ get $kept $key | default (.Values.auth.rbac.rootPassword | default (randAlphaNum 20) | b64enc) }}
+  {{ $key | quote }}: {{ get $kept $key | default (.Values.auth.rbac.rootPassword | default (randAlphaNum 20) | b64enc) | quote }}
 ---
 {{- end }}
-# Turns permissions on once the members serve.
+{{- $job := .Values.auth.rbac.job | default dict }}
+{{- $client := .Values.auth.client }}
+{{- $endpoints := list }}
+{{- range $ordinal := until (int .Values.replicaCount) }}
+{{- $endpoints = append $endpoints (printf "%s://%s-%d.%s:%d" (include "quorate.clientScheme" $) $name $ordinal (include "quorate.domain" $) (int $.Values.containerPorts.client)) }}
+{{- end }}
+# Creates the root user and enables authentication. Changes nothing if authentication is already enabled.
 apiVersion: batch/v1
 kind: Job
 metadata:
   name: {{ $name }}-root
-  namespace: {{ .Release.Namespace }}
+  namespace: {{ .Release.Namespace | quote }}
   labels: {{- include "quorate.labels" . | nindent 4 }}
-  annotations:
-    helm.sh/hook: post-install
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+  {{- $hook := dict "helm.sh/hook" "post-install,post-upgrade" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
+  {{- include "quorate.annotations" (dict "of" $hook "context" $) | nindent 2 }}
 spec:
   backoffLimit: 20
   template:
     metadata:
-      labels:
-        app.kubernetes.io/instance: {{ .Release.Name }}
-        app.kubernetes.io/component: root
-        {{ $name }}-client: "true"
+      {{- /* The component label keeps the services from selecting this pod. */}}
+      {{- $labels := dict "app.kubernetes.io/instance" .Release.Name "app.kubernetes.io/component" "root" (printf "%s-client" $name) "true" }}
+      labels: {{- merge $labels ($job.podLabels | default dict) .Values.commonLabels | toYaml | nindent 8 }}
+      {{- with $job.podAnnotations }}
+      annotations: {{- toYaml . | nindent 8 }}
+      {{- end }}
     spec:
       {{- include "quorate.pullSecrets" . | nindent 6 }}
       restartPolicy: OnFailure
+      serviceAccountName: {{ include "quorate.serviceAccount" . | quote }}
       automountServiceAccountToken: false
       {{- if .Values.podSecurityContext.enabled }}
       securityContext: {{- toYaml (omit .Values.podSecurityContext "enabled") | nindent 8 }}
       {{- end }}
-      {{- range $kind, $arguments := dict
-          "initContainers" (list "user" "add" "root" "--new-user-password=$(ROOT_PASSWORD)")
-          "containers" (list "auth" "enable") }}
-      {{ $kind }}:
-        - name: {{ first $arguments }}
-          image: {{ include "quorate.image" $ }}
-          imagePullPolicy: {{ $.Values.image.pullPolicy }}
-          command: {{ concat (list "etcdctl" "--command-timeout=60s") $arguments | toJson }}
-          {{- if $.Values.containerSecurityContext.enabled }}
-          securityContext: {{- toYaml (omit $.Values.containerSecurityContext "enabled") | nindent 12 }}
+      {{- /* Anti-affinity would leave the job no node if every node runs a member. */}}
+      {{- with omit (.Values.affinity | default dict) "podAntiAffinity" }}
+      affinity: {{- toYaml . | nindent 8 }}
+      {{- end }}
+      {{- range $field := list "priorityClassName" "schedulerName" "runtimeClassName" "hostAliases" "nodeSelector" "tolerations" }}
+      {{- with index $.Values $field }}
+      {{ $field }}: {{ toJson . }}
+      {{- end }}
+      {{- end }}
+      containers:
+        - name: auth
+          image: {{ include "quorate.image" . | quote }}
+          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          command: ["etcdctl", "--command-timeout=60s", "auth", "init", "--root-password=$(ROOT_PASSWORD)"]
+          {{- if .Values.containerSecurityContext.enabled }}
+          securityContext: {{- toYaml (omit .Values.containerSecurityContext "enabled") | nindent 12 }}
+          {{- end }}
+          {{- with $job.resources }}
+          resources: {{- toYaml . | nindent 12 }}
           {{- end }}
           env:
             - name: ETCDCTL_ENDPOINTS
-              value: {{ include "quorate.clientScheme" $ }}://{{ $name }}-0.{{ include "quorate.domain" $ }}:{{ $.Values.containerPorts.client }}
+              value: {{ join "," $endpoints }}
             - name: ROOT_PASSWORD
-              valueFrom: { secretKeyRef: { name: {{ $secret }}, key: {{ $key }} } }
-            {{- with $.Values.auth.client }}
-            {{- if .secureTransport }}
+              valueFrom: { secretKeyRef: { name: {{ $secret | quote }}, key: {{ $key | quote }} } }
+            {{- if $client.secureTransport }}
             - { name: ETCDCTL_INSECURE_SKIP_TLS_VERIFY, value: "true" }
             {{- end }}
-            {{- if .enableAuthentication }}
-            - { name: ETCDCTL_CERT, value: /etc/quorate/client/{{ .certFilename }} }
-            - { name: ETCDCTL_KEY, value: /etc/quorate/client/{{ .certKeyFilename }} }
+      {{- if include "quorate.mutualTLS" $client }}
+            - { name: ETCDCTL_CERT, value: {{ printf "/etc/quorate/client/%s" $client.certFilename | quote }} }
+            - { name: ETCDCTL_KEY, value: {{ printf "/etc/quorate/client/%s" $client.certKeyFilename | quote }} }
           volumeMounts:
             - { name: certificates, mountPath: /etc/quorate/client, readOnly: true }
-            {{- end }}
-            {{- end }}
-      {{- end }}
-      {{- if .Values.auth.client.enableAuthentication }}
       volumes:
         - name: certificates
           secret:
-            secretName: {{ .Values.auth.client.existingSecret }}
+            secretName: {{ $client.existingSecret | quote }}
       {{- end }}
 {{- end }}

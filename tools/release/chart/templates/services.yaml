@@ -5,7 +5,7 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ $name }}-headless
-  namespace: {{ .Release.Namespace }}
+  namespace: {{ .Release.Namespace | quote }}
   labels: {{- include "quorate.labels" . | nindent 4 }}
   {{- include "quorate.annotations" (dict "of" .Values.service.headless.annotations "context" $) | nindent 2 }}
 spec:
@@ -24,14 +24,14 @@ spec:
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ $name }}
-  namespace: {{ $.Release.Namespace }}
+  name: {{ $name | quote }}
+  namespace: {{ $.Release.Namespace | quote }}
   labels: {{- include "quorate.labels" $ | nindent 4 }}
   {{- include "quorate.annotations" (dict "of" .annotations "context" $) | nindent 2 }}
 spec:
   type: {{ .type }}
   {{- if ne .type "ClusterIP" }}
-  externalTrafficPolicy: {{ .externalTrafficPolicy }}
+  externalTrafficPolicy: {{ .externalTrafficPolicy | quote }}
   {{- end }}
   {{- range $field := list "clusterIP" "loadBalancerIP" "loadBalancerClass" "loadBalancerSourceRanges" }}
   {{- with index $.Values.service $field }}
@@ -44,7 +44,7 @@ spec:
     - name: {{ $port }}
       port: {{ index $.Values.service.ports $port }}
       targetPort: {{ $port }}
-      {{- with index $.Values.service.nodePorts $port }}
+      {{- with and (ne $.Values.service.type "ClusterIP") (index $.Values.service.nodePorts $port) }}
       nodePort: {{ . }}
       {{- end }}
     {{- end }}

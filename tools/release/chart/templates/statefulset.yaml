@@ -3,15 +3,13 @@
 {{- $client := include "quorate.clientScheme" . }}
 {{- $peer := include "quorate.peerScheme" . }}
 {{- $ports := .Values.containerPorts }}
-{{- $members := list }}
-{{- range $number := until (int .Values.replicaCount) }}
-{{- $members = append $members (printf "%s-%d=%s://%s-%d.%s:%v" $name $number $peer $name $number $domain $ports.peer) }}
-{{- end }}
+{{- include "quorate.checkValues" . }}
+{{- include "quorate.checkMembership" . }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: {{ $name }}
-  namespace: {{ .Release.Namespace }}
+  name: {{ $name | quote }}
+  namespace: {{ .Release.Namespace | quote }}
   labels: {{- include "quorate.labels" . | nindent 4 }}
   {{- include "quorate.annotations" (dict "of" dict "context" $) | nindent 2 }}
 spec:
@@ -38,9 +36,9 @@ spec:
       {{- end }}
     spec:
       {{- include "quorate.pullSecrets" . | nindent 6 }}
-      serviceAccountName: {{ include "quorate.serviceAccount" . }}
-      automountServiceAccountToken: false
-      terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
+      serviceAccountName: {{ include "quorate.serviceAccount" . | quote }}
+      automountServiceAccountToken: {{ .Values.serviceAccount.automountServiceAccountToken }}
+      terminationGracePeriodSeconds: {{ int64 .Values.terminationGracePeriodSeconds }}
       {{- if .Values.podSecurityContext.enabled }}
       securityContext: {{- toYaml (omit .Values.podSecurityContext "enabled") | nindent 8 }}
       {{- end }}
@@ -69,10 +67,13 @@ spec:
       {{- end }}
       containers:
         - name: etcd
-          image: {{ include "quorate.image" . }}
+          image: {{ include "quorate.image" . | quote }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
-          {{- with .Values.command }}
-          command: {{- toYaml . | nindent 12 }}
+          {{- if .Values.command }}
+          command: {{- toYaml .Values.command | nindent 12 }}
+          {{- else if and .Values.args (first .Values.args | toString | hasPrefix "-") }}
+          {{- /* The image has no entrypoint, so the first argument would be run as the binary. */}}
+          command: [/usr/local/bin/etcd]
           {{- end }}
           {{- with .Values.args }}
           args: {{- toYaml . | nindent 12 }}
@@ -89,9 +90,9 @@ spec:
             - { name: ETCD_ADVERTISE_CLIENT_URLS, value: "{{ $client }}://$(ETCD_NAME).{{ $domain }}:{{ $ports.client }}" }
             - { name: ETCD_LISTEN_PEER_URLS, value: "{{ $peer }}://0.0.0.0:{{ $ports.peer }}" }
             - { name: ETCD_INITIAL_ADVERTISE_PEER_URLS, value: "{{ $peer }}://$(ETCD_NAME).{{ $domain }}:{{ $ports.peer }}" }
-            - { name: ETCD_INITIAL_CLUSTER, value: {{ join "," $members | quote }} }
+            - { name: ETCD_INITIAL_CLUSTER, value: {{ include "quorate.initialCluster" . | quote }} }
             - { name: ETCD_INITIAL_CLUSTER_TOKEN, value: {{ .Values.initialClusterToken | quote }} }
-            - { name: ETCD_INITIAL_CLUSTER_STATE, value: {{ .Values.initialClusterState | default (ternary "existing" "new" .Release.IsUpgrade) }} }
+            - { name: ETCD_INITIAL_CLUSTER_STATE, value: {{ include "quorate.initialClusterState" . }} }
             {{- if eq (include "quorate.pages" .) "metrics" }}
             - { name: ETCD_LISTEN_METRICS_URLS, value: "http://0.0.0.0:{{ $ports.metrics }}" }
             {{- end }}
@@ -99,26 +100,26 @@ spec:
             - { name: ETCD_AUTO_COMPACTION_MODE, value: {{ . }} }
             {{- end }}
             {{- with .Values.autoCompactionRetention }}
-            - { name: ETCD_AUTO_COMPACTION_RETENTION, value: {{ . | quote }} }
+            - { name: ETCD_AUTO_COMPACTION_RETENTION, value: {{ include "quorate.text" . | quote }} }
             {{- end }}
             {{- with .Values.auth.token }}
             {{- if eq .type "jwt" }}
-            - name: ETCD_AUTH_TOKEN
-              value: jwt,priv-key=/etc/quorate/token/{{ .privateKey.filename }},sign-method={{ .signMethod }},ttl={{ .ttl }}
+            - { name: ETCD_AUTH_TOKEN, value: {{ printf "jwt,priv-key=/etc/quorate/token/%s,sign-method=%s,ttl=%s" .privateKey.filename .signMethod .ttl | quote }} }
             {{- end }}
             {{- end }}
             {{- include "quorate.tls" (dict "of" .Values.auth.client "at" "/etc/quorate/client" "prefix" "") | nindent 12 }}
             {{- include "quorate.tls" (dict "of" .Values.auth.peer "at" "/etc/quorate/peer" "prefix" "PEER_") | nindent 12 }}
+            {{- include "quorate.peerCA" . | nindent 12 }}
             {{- with .Values.extraEnvVars }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
           {{- if or .Values.extraEnvVarsCM .Values.extraEnvVarsSecret }}
           envFrom:
             {{- with .Values.extraEnvVarsCM }}
-            - configMapRef: { name: {{ . }} }
+            - configMapRef: { name: {{ . | quote }} }
             {{- end }}
             {{- with .Values.extraEnvVarsSecret }}
-            - secretRef: { name: {{ . }} }
+            - secretRef: { name: {{ . | quote }} }
             {{- end }}
           {{- end }}
           ports:
@@ -169,14 +170,14 @@ spec:
         {{- if eq .Values.auth.token.type "jwt" }}
         - name: token
           secret:
-            secretName: {{ required "auth.token.privateKey.existingSecret must name the secret with the key for tokens" .Values.auth.token.privateKey.existingSecret }}
+            secretName: {{ required "auth.token.privateKey.existingSecret must name the secret with the key for tokens" .Values.auth.token.privateKey.existingSecret | quote }}
         {{- end }}
         {{- range $side := list "client" "peer" }}
         {{- with index $.Values.auth $side }}
         {{- if include "quorate.certificates" . }}
         - name: {{ $side }}-certificates
           secret:
-            secretName: {{ required (printf "auth.%s.existingSecret must name the secret with the certificate" $side) .existingSecret }}
+            secretName: {{ required (printf "auth.%s.existingSecret must name the secret with the certificate" $side) .existingSecret | quote }}
         {{- end }}
         {{- end }}
         {{- end }}
@@ -200,7 +201,7 @@ spec:
         accessModes: {{- toYaml .accessModes | nindent 10 }}
         resources:
           requests:
-            storage: {{ .size }}
+            storage: {{ .size | quote }}
         {{- with .storageClass | default $.Values.global.defaultStorageClass }}
         storageClassName: {{ ternary "" . (eq . "-") | quote }}
         {{- end }}

@@ -1,4 +1,20 @@
 //! The Helm chart: values, their schema and the templates agree. Where helm is on the PATH, it reads them, too.
+//!
+//! The ignored tests need helm, curl and the workspace's binaries. `ci/chart.sh` runs them.
+
+#[path = "../../../../server/tests/members/authority.rs"]
+#[expect(dead_code, reason = "the server's tests use more of it")]
+mod authority;
+mod lifecycle;
+mod membership;
+mod pods;
+#[path = "../../../../server/tests/members/ports.rs"]
+mod ports;
+#[path = "../../../../server/tests/members/process.rs"]
+#[expect(dead_code, reason = "the server's tests use more of it")]
+mod process;
+mod release;
+mod schema;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -14,6 +30,24 @@ fn chart() -> PathBuf {
 
 fn read(name: &str) -> String {
     fs::read_to_string(chart().join(name)).expect("a file of the chart")
+}
+
+fn defaults() -> Value {
+    let text = read("values.yaml");
+    release::to_json(&Yaml::load_from_str(&text).expect("it is YAML")[0])
+}
+
+/// Merges objects recursively, as Helm merges values files.
+fn merged(base: &Value, changes: &Value) -> Value {
+    let (Some(base), Some(changes)) = (base.as_object(), changes.as_object()) else {
+        return changes.clone();
+    };
+    let mut result = base.clone();
+    for (name, change) in changes {
+        let old = base.get(name).unwrap_or(&Value::Null);
+        result.insert(name.clone(), merged(old, change));
+    }
+    result.into()
 }
 
 /// The paths of all values, groups included.

@@ -1,0 +1,103 @@
+{{/* Rejects combinations of values that the schema cannot express and that no member can start with. */}}
+{{- define "quorate.checkValues" -}}
+{{- $name := include "quorate.name" . -}}
+{{- if not (regexMatch "^[a-z0-9]([-a-z0-9]*[a-z0-9])?$" $name) -}}
+  {{- fail (printf "%q is not a valid host name: set nameOverride or fullnameOverride to lowercase letters, digits and hyphens" $name) -}}
+{{- end -}}
+
+{{- $listeners := ternary (list "client" "peer" "metrics") (list "client" "peer") (eq (include "quorate.pages" .) "metrics") -}}
+{{- $used := dict -}}
+{{- range $listener := $listeners -}}
+  {{- $port := index $.Values.containerPorts $listener | int | toString -}}
+  {{- if eq $port "0" -}}
+    {{- fail (printf "containerPorts.%s must not be 0" $listener) -}}
+  {{- else if hasKey $used $port -}}
+    {{- fail (printf "containerPorts.%s and containerPorts.%s must differ" (get $used $port) $listener) -}}
+  {{- end -}}
+  {{- $_ := set $used $port $listener -}}
+{{- end -}}
+
+{{- range $side := list "client" "peer" -}}
+  {{- $tls := index $.Values.auth $side -}}
+  {{- range $file := list "certFilename" "certKeyFilename" (ternary "caFilename" "" $tls.enableAuthentication) | compact -}}
+    {{- if and (include "quorate.certificates" $tls) (not (index $tls $file)) -}}
+      {{- fail (printf "auth.%s.%s must name a key of the secret auth.%s.existingSecret" $side $file $side) -}}
+    {{- end -}}
+  {{- end -}}
+{{- end -}}
+{{- if and (eq .Values.auth.token.type "jwt") (not .Values.auth.token.privateKey.filename) -}}
+  {{- fail "auth.token.privateKey.filename must name a key of the secret auth.token.privateKey.existingSecret" -}}
+{{- end -}}
+{{- if and .Values.auth.rbac.create (not (regexMatch "^[-._a-zA-Z0-9]+$" .Values.auth.rbac.existingSecretPasswordKey)) -}}
+  {{- fail "auth.rbac.existingSecretPasswordKey must be a valid key of a secret: letters, digits, '-', '_' and '.'" -}}
+{{- end -}}
+
+{{- with .Values.containerSecurityContext -}}
+  {{- if and .enabled .runAsNonRoot (eq (toString .runAsUser) "0") -}}
+    {{- fail "containerSecurityContext.runAsUser=0 needs containerSecurityContext.runAsNonRoot=false" -}}
+  {{- end -}}
+{{- end -}}
+
+{{- /* The policy is immutable, so a cluster that grew from one member must still be able to upgrade. */ -}}
+{{- $readinessNeedsQuorum := and .Values.readinessProbe.enabled (not .Values.customReadinessProbe) -}}
+{{- $startupNeedsQuorum := and .Values.startupProbe.enabled (not .Values.customStartupProbe) -}}
+{{- if and (eq .Values.podManagementPolicy "OrderedReady") (gt (int .Values.replicaCount) 1) (or $readinessNeedsQuorum $startupNeedsQuorum) (not .Release.IsUpgrade) -}}
+  {{- fail "podManagementPolicy=OrderedReady cannot start more than one member, because the first is not ready without a quorum: use Parallel" -}}
+{{- end -}}
+{{- end -}}
+
+{{/*
+Rejects changes that would cost the running cluster its quorum or start a second cluster.
+`lookup` finds nothing without access to Kubernetes, as in `helm template`, so there nothing is rejected.
+*/}}
+{{- define "quorate.checkMembership" -}}
+{{- $name := include "quorate.name" . -}}
+{{- $wanted := int .Values.replicaCount -}}
+{{- $removed := .Values.removedMembers | default list -}}
+{{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace $name -}}
+
+{{- /* --initial-cluster still lists the members after `kubectl scale` has stopped their pods. */ -}}
+{{- $members := list -}}
+{{- range $container := dig "spec" "template" "spec" "containers" list $live -}}
+  {{- range $container.env -}}
+    {{- if and (eq $container.name "etcd") (eq .name "ETCD_INITIAL_CLUSTER") .value (not $members) -}}
+      {{- $members = splitList "," .value -}}
+    {{- end -}}
+  {{- end -}}
+{{- end -}}
+{{- $current := max (len $members) (dig "spec" "replicas" 0 $live) | int -}}
+
+{{- /* Volumes outlive an uninstalled release, and the membership with them. Clusters are far smaller than 16. */ -}}
+{{- if and (not $live) .Values.persistence.enabled (lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "data-%s-0" $name)) -}}
+  {{- range $ordinal := until 16 -}}
+    {{- if lookup "v1" "PersistentVolumeClaim" $.Release.Namespace (printf "data-%s-%d" $name $ordinal) -}}
+      {{- $current = add1 $ordinal | int -}}
+    {{- end -}}
+  {{- end -}}
+{{- end -}}
+
+{{- $dropped := list -}}
+{{- range $ordinal := until (max $current $wanted | int) -}}
+  {{- $pod := printf "%s-%d" $name $ordinal -}}
+  {{- if ge $ordinal $wanted -}}
+    {{- $dropped = append $dropped $pod -}}
+  {{- else if has $pod $removed -}}
+    {{- /* A stale entry would approve the next scale-down. */ -}}
+    {{- fail (printf "removedMembers lists %s, but replicaCount=%d runs it: lower replicaCount, or take it off the list" $pod $wanted) -}}
+  {{- end -}}
+{{- end -}}
+{{- range $pod := $dropped -}}
+  {{- if not (has $pod $removed) -}}
+    {{- fail (printf "replicaCount=%d would stop members of a cluster of %d, which can lose its quorum. To keep them, set replicaCount=%d. To scale down, run `etcdctl member remove` for %s, then add --set 'removedMembers={%s}'" $wanted $current $current (join " and " $dropped) (join "," $dropped)) -}}
+  {{- end -}}
+{{- end -}}
+
+{{- if and (gt $current 0) (gt $wanted $current) (eq (include "quorate.initialClusterState" .) "new") -}}
+  {{- fail (printf "raising replicaCount from %d to %d with initialClusterState=new would start a second cluster: run `etcdctl member add`, and set initialClusterState=existing" $current $wanted) -}}
+{{- end -}}
+
+{{- $first := include "quorate.initialCluster" . | splitList "," | first -}}
+{{- if and (gt (len $members) 1) (ne (first $members) $first) (not .Values.allowPeerUrlChange) -}}
+  {{- fail (printf "the peer URLs would change (%s to %s), and the members would lose contact. Keep auth.peer.secureTransport, containerPorts.peer and clusterDomain, or set allowPeerUrlChange=true and run `etcdctl member update` for each member" (first $members) $first) -}}
+{{- end -}}
+{{- end -}}

@@ -1,0 +1,142 @@
+//! The auth job, and upgrades that restart pods.
+
+use serde_json::{Value, json};
+
+use crate::pods::Pods;
+use crate::release::Release;
+
+fn ctl(pods: &Pods, release: &Release, arguments: &str) -> bool {
+    let line = format!("etcdctl --endpoints=http://127.0.0.1:2379 --dial-timeout=60s {arguments}");
+    let words: Vec<_> = line.split(' ').collect();
+    pods.exec(release, &words).status.success()
+}
+
+fn with_password() -> Value {
+    json!({"auth": {"rbac": {"rootPassword": "secret"}}})
+}
+
+#[test]
+#[ignore = "needs helm: run ci/chart.sh"]
+fn the_job_enables_auth_on_upgrade_from_any_partial_state() {
+    let steps = [
+        "auth status",
+        "user add root:other",
+        "role add root",
+        "user grant-role root root",
+    ];
+    let without_auth = json!({"auth": {"rbac": {"create": false}}});
+    let installed = Release::install(&without_auth).expect("it renders");
+    let upgraded = Release::upgrade(&with_password()).expect("it renders");
+    let hook = &upgraded.object("Job")["metadata"]["annotations"]["helm.sh/hook"];
+    assert_eq!(hook, "post-install,post-upgrade");
+    for done in 1..=steps.len() {
+        let mut pods = Pods::new(&without_auth);
+        pods.start(&installed);
+        assert!(
+            steps[..done]
+                .iter()
+                .all(|step| ctl(&pods, &installed, step))
+        );
+        pods.start(&upgraded);
+        pods.run_job(&upgraded);
+        assert!(!ctl(&pods, &upgraded, "put a 1"));
+        assert!(ctl(&pods, &upgraded, "--user root:secret put a 1"));
+    }
+}
+
+#[test]
+#[ignore = "needs helm: run ci/chart.sh"]
+fn the_job_can_run_again_and_keeps_a_changed_password() {
+    let tls =
+        json!({"secureTransport": true, "enableAuthentication": true, "existingSecret": "tls"});
+    let mutual_tls = json!({"auth": {"client": tls}});
+    let release = Release::install(&mutual_tls).expect("it renders");
+    let mut pods = Pods::new(&mutual_tls);
+    pods.start(&release);
+    pods.run_job(&release);
+    pods.run_job(&release);
+
+    let release = Release::install(&with_password()).expect("it renders");
+    let mut pods = Pods::new(&with_password());
+    pods.start(&release);
+    pods.run_job(&release);
+    let stale = json!({"auth": {"rbac": {"rootPassword": "stale"}}});
+    pods.run_job(&Release::upgrade(&stale).expect("it renders"));
+    assert!(ctl(&pods, &release, "--user root:secret put a 1"));
+}
+
+#[test]
+#[ignore = "needs helm: run ci/chart.sh"]
+fn the_job_is_scheduled_and_confined_like_the_members() {
+    let node_affinity = json!({"requiredDuringSchedulingIgnoredDuringExecution": {}});
+    let values = json!({
+        "tolerations": [{"key": "dedicated", "operator": "Exists"}],
+        "nodeSelector": {"pool": "etcd"},
+        "affinity": {"nodeAffinity": node_affinity, "podAntiAffinity": node_affinity},
+        "priorityClassName": "high",
+        "schedulerName": "custom",
+        "runtimeClassName": "sandbox",
+        "hostAliases": [{"ip": "192.0.2.1", "hostnames": ["a"]}],
+        "image": {"pullSecrets": ["first", {"name": "second"}]},
+        "serviceAccount": {"annotations": {"eks.amazonaws.com/role-arn": "arn"}},
+    });
+    let release = Release::install(&values).expect("it renders");
+    let (member, job) = (release.pod("StatefulSet"), release.pod("Job"));
+    let own = [
+        "affinity",
+        "containers",
+        "volumes",
+        "terminationGracePeriodSeconds",
+    ];
+    for (field, value) in member.as_object().expect("a pod") {
+        assert!(
+            own.contains(&field.as_str()) || job[field] == *value,
+            "{field}"
+        );
+    }
+    assert_eq!(job["affinity"], json!({"nodeAffinity": node_affinity}));
+    assert_eq!(
+        job["imagePullSecrets"],
+        json!([{"name": "first"}, {"name": "second"}])
+    );
+    let security = |pod: &Value| pod["containers"][0]["securityContext"].clone();
+    assert_eq!(security(job), security(member));
+
+    let account = &release.object("ServiceAccount")["metadata"];
+    assert_eq!(account["name"], member["serviceAccountName"]);
+    assert_eq!(
+        account["annotations"],
+        values["serviceAccount"]["annotations"]
+    );
+}
+
+#[test]
+#[ignore = "needs helm: run ci/chart.sh"]
+fn a_single_member_without_a_volume_restarts_after_an_upgrade() {
+    let values = json!({"persistence": {"enabled": false}});
+    Pods::new(&values).start(&Release::upgrade(&values).expect("it renders"));
+}
+
+/// `helm upgrade --reuse-values` does not add the defaults of a newer chart.
+#[test]
+#[ignore = "needs helm: run ci/chart.sh"]
+fn values_that_the_first_release_lacked_may_be_missing() {
+    let values = json!({
+        "removedMembers": null,
+        "allowPeerUrlChange": null,
+        "auth": {"rbac": {"job": null}},
+    });
+    Release::upgrade(&values).expect("it renders");
+}
+
+#[test]
+#[ignore = "needs helm: run ci/chart.sh"]
+fn values_that_would_never_become_ready_are_rejected() {
+    let ordered = json!({"replicaCount": 3, "podManagementPolicy": "OrderedReady"});
+    let as_root = json!({"containerSecurityContext": {"runAsUser": 0}});
+    for (values, name) in [(&ordered, "OrderedReady"), (&as_root, "runAsNonRoot")] {
+        let error = Release::install(values).expect_err(name);
+        assert!(error.contains(name), "{error}");
+    }
+    Release::upgrade(&ordered).expect("a cluster that grew from one member can upgrade");
+}

@@ -1,0 +1,292 @@
+//! Runs the containers of a release as local processes, in place of a kubelet.
+//!
+//! Only addresses and paths are changed: pod addresses become loopback ports, and volumes become
+//! temporary directories. Secrets hold a certificate from a private CA.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output};
+use std::time::{Duration, Instant};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use rcgen::KeyPair;
+use serde_json::Value;
+use tempfile::TempDir;
+
+use crate::authority::Authority;
+use crate::ports::free_port;
+use crate::process::{Process, quorate};
+use crate::release::{Release, items, text};
+
+/// Only ends a test that would otherwise hang.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The password in a secret that the chart does not create.
+const EXISTING_PASSWORD: &str = "-$(it's: odd)";
+
+pub(crate) struct Pods {
+    members: BTreeMap<u64, Process>,
+    /// The local port for each pod ordinal and container port.
+    ports: BTreeMap<(u64, u64), u16>,
+    directory: TempDir,
+    /// The values that name the files in the secrets, with the chart's defaults.
+    values: Value,
+    ca: Authority,
+}
+
+impl Pods {
+    pub(crate) fn new(values: &Value) -> Self {
+        let ca = Authority::new();
+        ca.issue("pod", "pod", &["127.0.0.1"]);
+        Self {
+            members: BTreeMap::new(),
+            ports: BTreeMap::new(),
+            directory: TempDir::new().expect("a temporary directory"),
+            values: crate::merged(&crate::defaults(), values),
+            ca,
+        }
+    }
+
+    /// Replaces all pods with those of `release`, and waits until they are ready.
+    pub(crate) fn start(&mut self, release: &Release) {
+        self.stop();
+        let replicas = release.object("StatefulSet")["spec"]["replicas"].as_u64();
+        let ordinals = 0..replicas.expect("a number of replicas");
+        let pod = release.pod("StatefulSet");
+        let container = &pod["containers"][0];
+        for ordinal in ordinals.clone() {
+            for port in items(&container["ports"]) {
+                let port = port["containerPort"].as_u64().expect("a port number");
+                assert!(
+                    (1..=65535).contains(&port),
+                    "Kubernetes rejects port {port}"
+                );
+                self.ports.entry((ordinal, port)).or_insert_with(free_port);
+            }
+        }
+        for ordinal in ordinals.clone() {
+            let mut command = self.command(release, pod, ordinal, &arguments(container));
+            self.members.insert(ordinal, Process::spawn(&mut command));
+        }
+        for ordinal in ordinals {
+            self.wait_until_ready(container, ordinal);
+        }
+    }
+
+    /// Runs the auth job once.
+    pub(crate) fn run_job(&self, release: &Release) {
+        let pod = release.pod("Job");
+        assert!(pod["initContainers"].is_null());
+        let mut command = self.command(release, pod, 0, &arguments(&pod["containers"][0]));
+        let output = command.output().expect("the binary is built");
+        assert!(output.status.success(), "{output:?}");
+    }
+
+    /// Runs the commands in the notes with a shell, in which `kubectl` only reports its arguments.
+    pub(crate) fn run_notes(&self, release: &Release) -> Output {
+        let kubectl =
+            r#"kubectl() { if [ "$1" = get ]; then echo "$SECRET"; else printf '%s\n' "$@"; fi; }"#;
+        let commands = release.notes.lines().filter(|line| line.starts_with("  "));
+        let script: Vec<_> = [kubectl].into_iter().chain(commands).collect();
+        let output = Command::new("sh")
+            .args(["-ec", &script.join("\n")])
+            .env("SECRET", STANDARD.encode(root_password(release)))
+            .output();
+        let words = String::from_utf8(output.expect("there is a shell").stdout).expect("UTF-8");
+        let arguments: Vec<_> = words.lines().skip_while(|word| *word != "--").collect();
+        self.exec(release, &arguments[1..])
+    }
+
+    /// Runs a command in the first pod, like `kubectl exec`.
+    pub(crate) fn exec(&self, release: &Release, arguments: &[&str]) -> Output {
+        let mut command = self.command(release, release.pod("StatefulSet"), 0, arguments);
+        command.output().expect("the binary is built")
+    }
+
+    fn command(&self, release: &Release, pod: &Value, ordinal: u64, arguments: &[&str]) -> Command {
+        let container = &pod["containers"][0];
+        let root = self.directory.path().join(ordinal.to_string());
+        let mounts = self.mount(pod, &root);
+        let set = release.object("StatefulSet");
+        let mut variables = BTreeMap::new();
+        for variable in items(&container["env"]) {
+            let source = &variable["valueFrom"];
+            let value = if source["fieldRef"]["fieldPath"] == "metadata.name" {
+                format!("{}-{ordinal}", text(&set["metadata"]["name"]))
+            } else if source["secretKeyRef"].is_object() {
+                text(&source["secretKeyRef"]["name"]);
+                text(&source["secretKeyRef"]["key"]);
+                root_password(release)
+            } else {
+                expand(text(&variable["value"]), &variables)
+            };
+            variables.insert(text(&variable["name"]), value);
+        }
+        let localize = |value: &str| {
+            let value = self.localize_addresses(set, ordinal, value);
+            mounts.iter().fold(value, |value, mount| {
+                value.replace(&format!("{mount}/"), &format!("{}{mount}/", root.display()))
+            })
+        };
+        let server = PathBuf::from(quorate().get_program());
+        let mut command = Command::new(match arguments[0].trim_start_matches("/usr/local/bin/") {
+            "etcd" => server,
+            "etcdctl" => server.with_file_name("quoratectl"),
+            other => panic!("the image has no binary {other}"),
+        });
+        let arguments = arguments[1..].iter();
+        command
+            .args(arguments.map(|argument| localize(&expand(argument, &variables))))
+            .env_clear()
+            .envs(
+                variables
+                    .iter()
+                    .map(|(name, value)| (name, localize(value))),
+            );
+        command
+    }
+
+    fn localize_addresses(&self, set: &Value, ordinal: u64, value: &str) -> String {
+        let name = text(&set["metadata"]["name"]);
+        let service = text(&set["spec"]["serviceName"]);
+        let namespace = text(&set["metadata"]["namespace"]);
+        let domain = text(&self.values["clusterDomain"]);
+        // The comma keeps port 1 from matching port 123.
+        let mut value = format!("{value},");
+        for (&(pod, port), local) in &self.ports {
+            let mut hosts = vec![format!("{name}-{pod}.{service}.{namespace}.svc.{domain}")];
+            if pod == ordinal {
+                hosts.extend(["0.0.0.0", "127.0.0.1"].map(str::to_owned));
+            }
+            for host in hosts {
+                value = value.replace(&format!("//{host}:{port},"), &format!("//LOCAL:{local},"));
+            }
+        }
+        let unknown = value.matches("://").count() - value.matches("://LOCAL:").count();
+        assert_eq!(unknown, 0, "no pod listens at an address in {value}");
+        value.pop();
+        value.replace("//LOCAL:", "//127.0.0.1:")
+    }
+
+    /// Creates the volumes of a pod below `root`, and returns their mount paths.
+    fn mount<'a>(&self, pod: &'a Value, root: &Path) -> Vec<&'a str> {
+        let mut paths = Vec::new();
+        for mount in items(&pod["containers"][0]["volumeMounts"]) {
+            let path = text(&mount["mountPath"]);
+            let directory = root.join(&path[1..]);
+            let mut volumes = items(&pod["volumes"]).iter();
+            let volume = volumes.find(|volume| volume["name"] == mount["name"]);
+            let secret = volume.and_then(|volume| volume.get("secret"));
+            assert!(secret.is_none_or(|secret| !text(&secret["secretName"]).is_empty()));
+            if !directory.exists() {
+                fs::create_dir_all(&directory).expect("it is writable");
+                if secret.is_some() {
+                    self.fill_secret(&directory);
+                }
+            }
+            paths.push(path);
+        }
+        // The temporary directory itself is usually below this one.
+        paths.retain(|path| *path != "/tmp");
+        paths
+    }
+
+    fn fill_secret(&self, directory: &Path) {
+        let side = directory.file_name().and_then(|name| name.to_str());
+        let values = &self.values["auth"][side.expect("client, peer or token")];
+        if let Some(method) = values["signMethod"].as_str() {
+            let file = directory.join(text(&values["privateKey"]["filename"]));
+            return fs::write(file, signing_key(method)).expect("it is writable");
+        }
+        for (value, source) in [
+            ("certFilename", "pod.pem"),
+            ("certKeyFilename", "pod.key"),
+            ("caFilename", "ca.pem"),
+        ] {
+            let name = text(&values[value]);
+            if !name.is_empty() {
+                fs::copy(self.ca.path(source), directory.join(name)).expect("it is writable");
+            }
+        }
+    }
+
+    /// Polls a probe as the kubelet does. The log cannot tell: `logLevel` may silence it.
+    fn wait_until_ready(&mut self, container: &Value, ordinal: u64) {
+        let probes = ["readinessProbe", "startupProbe"].map(|it| &container[it]["httpGet"]);
+        let probe = probes.into_iter().find(|probe| probe["path"] == "/readyz");
+        let probe = probe.expect("a probe for readiness");
+        let mut ports = items(&container["ports"]).iter();
+        let port = ports.find(|port| port["name"] == probe["port"]);
+        let port = port.and_then(|port| port["containerPort"].as_u64());
+        let port = self.ports[&(ordinal, port.expect("the probe's port is declared"))];
+        let url = format!("{}://127.0.0.1:{port}/readyz", text(&probe["scheme"]));
+        let flags = ["--fail", "--insecure", "--noproxy", "*", "--max-time", "5"];
+        let deadline = Instant::now() + TIMEOUT;
+        loop {
+            let output = Command::new("curl").args(flags).arg(&url).output();
+            if output.expect("curl is on the PATH").status.success() {
+                return;
+            }
+            let member = self.members.get_mut(&ordinal).expect("it was started");
+            let is_running = member.child.try_wait().expect("it is a child").is_none();
+            assert!(is_running || member.log.wait_for_end());
+            let is_starting = is_running && Instant::now() < deadline;
+            assert!(is_starting, "not ready:\n{}", member.log.text());
+            std::thread::sleep(Duration::from_millis(20));
+        }
+    }
+
+    fn stop(&mut self) {
+        for mut member in std::mem::take(&mut self.members).into_values() {
+            // It may have exited already.
+            let _ = member.child.kill();
+            let _ = member.child.wait();
+        }
+    }
+}
+
+impl Drop for Pods {
+    fn drop(&mut self) {
+        self.stop();
+    }
+}
+
+pub(crate) fn root_password(release: &Release) -> String {
+    let data = release.object("Secret")["data"].as_object();
+    let Some(encoded) = data.and_then(|data| data.values().next()) else {
+        return EXISTING_PASSWORD.to_owned();
+    };
+    String::from_utf8(STANDARD.decode(text(encoded)).expect("Base64")).expect("UTF-8")
+}
+
+/// The command line of a container. The image has a default command, but no entrypoint.
+fn arguments(container: &Value) -> Vec<&str> {
+    let words = items(&container["command"]).iter();
+    let words: Vec<_> = words.chain(items(&container["args"])).map(text).collect();
+    if words.is_empty() {
+        vec!["etcd"]
+    } else {
+        words
+    }
+}
+
+fn expand(value: &str, variables: &BTreeMap<&str, String>) -> String {
+    let replace =
+        |text: String, (name, value): (_, &String)| text.replace(&format!("$({name})"), value);
+    variables.iter().fold(value.to_owned(), replace)
+}
+
+fn signing_key(method: &str) -> String {
+    let algorithm = match method {
+        "ES256" => &rcgen::PKCS_ECDSA_P256_SHA256,
+        "ES384" => &rcgen::PKCS_ECDSA_P384_SHA384,
+        "ES512" => &rcgen::PKCS_ECDSA_P521_SHA512,
+        "EdDSA" => &rcgen::PKCS_ED25519,
+        // Any bytes will do as the shared secret of HS256.
+        _ => &rcgen::PKCS_RSA_SHA256,
+    };
+    let key = KeyPair::generate_for(algorithm).expect("a supported algorithm");
+    key.serialize_pem()
+}

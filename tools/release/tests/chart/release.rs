@@ -1,0 +1,114 @@
+//! Renders the chart with Helm.
+
+use std::ffi::OsStr;
+use std::process::Command;
+
+use saphyr::{LoadableYamlNode as _, Yaml};
+use serde_json::Value;
+use tempfile::NamedTempFile;
+
+/// The pods of the release `store` are this, a hyphen and their ordinal.
+pub(crate) const NAME: &str = "store-quorate";
+
+/// The objects that Helm would send to Kubernetes.
+#[derive(Debug)]
+pub(crate) struct Release {
+    pub(crate) objects: Vec<Value>,
+    pub(crate) notes: String,
+}
+
+impl Release {
+    pub(crate) fn install(values: &Value) -> Result<Self, String> {
+        Self::render(values, &[], "/dev/null".as_ref())
+    }
+
+    pub(crate) fn upgrade(values: &Value) -> Result<Self, String> {
+        Self::render(values, &["--is-upgrade"], "/dev/null".as_ref())
+    }
+
+    /// Returns Helm's error output if it rejects the values.
+    pub(crate) fn render(
+        values: &Value,
+        flags: &[&str],
+        kubeconfig: &OsStr,
+    ) -> Result<Self, String> {
+        // `helm template` leaves out the notes, unless an object includes them.
+        let notes = "apiVersion: v1\nkind: ConfigMap\nmetadata: { name: notes }\ndata:\n  \
+                     notes: {{ include \"quorate/templates/NOTES.txt\" . | toJson }}";
+        let mut values = values.clone();
+        let mut extra = values["extraDeploy"]
+            .as_array()
+            .cloned()
+            .unwrap_or_default();
+        extra.push(notes.into());
+        values["extraDeploy"] = extra.into();
+        // A file, because Helm reads its numbers as floats, unlike those of `--set`.
+        let file = NamedTempFile::new().expect("a temporary file");
+        std::fs::write(&file, values.to_string()).expect("it is writable");
+        let output = Command::new("helm")
+            .args(["template", "store"])
+            .arg(crate::chart())
+            .arg("--values")
+            .arg(file.path())
+            .args(flags)
+            .env("KUBECONFIG", kubeconfig)
+            .output()
+            .expect("helm is on the PATH");
+        if !output.status.success() {
+            return Err(String::from_utf8_lossy(&output.stderr).into_owned());
+        }
+        let text = String::from_utf8(output.stdout).expect("UTF-8");
+        let documents = Yaml::load_from_str(&text).expect("it is YAML");
+        let objects: Vec<_> = documents.iter().map(to_json).collect();
+        let notes = objects.iter().find_map(|it| it["data"]["notes"].as_str());
+        let notes = notes.expect("the notes were rendered").to_owned();
+        Ok(Self { objects, notes })
+    }
+
+    /// The first object of a kind, or null.
+    pub(crate) fn object(&self, kind: &str) -> &Value {
+        let found = self.objects.iter().find(|object| object["kind"] == kind);
+        found.unwrap_or(&Value::Null)
+    }
+
+    /// The pod specification of the `StatefulSet` or the `Job`.
+    pub(crate) fn pod(&self, kind: &str) -> &Value {
+        &self.object(kind)["spec"]["template"]["spec"]
+    }
+
+    /// The value of an environment variable of the members.
+    pub(crate) fn variable(&self, name: &str) -> Option<&str> {
+        let variables = items(&self.pod("StatefulSet")["containers"][0]["env"]);
+        let found = variables.iter().rfind(|variable| variable["name"] == name);
+        found.map(|variable| text(&variable["value"]))
+    }
+}
+
+/// The items of a list that may be missing.
+pub(crate) fn items(list: &Value) -> &[Value] {
+    list.as_array().map_or(&[], Vec::as_slice)
+}
+
+/// Kubernetes rejects a number or a boolean where it expects a string.
+#[track_caller]
+pub(crate) fn text(value: &Value) -> &str {
+    match value {
+        Value::String(text) => text,
+        other => panic!("{other} is not a string"),
+    }
+}
+
+pub(crate) fn to_json(node: &Yaml<'_>) -> Value {
+    if let Some(mapping) = node.as_mapping() {
+        let entry = |(key, value)| (text(&to_json(key)).to_owned(), to_json(value));
+        return Value::Object(mapping.iter().map(entry).collect());
+    }
+    if let Some(sequence) = node.as_sequence() {
+        return sequence.iter().map(to_json).collect();
+    }
+    (node.as_str().map(Value::from))
+        .or(node.as_bool().map(Value::from))
+        .or(node.as_integer().map(Value::from))
+        .or(node.as_floating_point().map(Value::from))
+        .unwrap_or_default()
+}

@@ -1,0 +1,192 @@
+//! Every value that the schema allows either starts a member or is rejected by name.
+//!
+//! The cases are derived from the schema, so a new value is covered as soon as it is declared.
+
+use std::collections::BTreeSet;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use serde_json::{Value, json};
+
+use crate::pods::{Pods, root_password};
+use crate::release::{Release, items, text};
+use crate::{merged, read};
+
+/// One value at a time is changed in these, which turn on everything that is optional.
+fn everything_on() -> Value {
+    let tls =
+        json!({"secureTransport": true, "enableAuthentication": true, "existingSecret": "tls"});
+    json!({
+        "auth": {
+            "client": tls,
+            "peer": tls,
+            "rbac": {"rootPassword": "password"},
+            "token": {"type": "jwt", "signMethod": "ES256", "privateKey": {"existingSecret": "jwt"}},
+        },
+        "metrics": {"enabled": true, "podMonitor": {"enabled": true}, "prometheusRule": {"enabled": true}},
+        "persistentVolumeClaimRetentionPolicy": {"enabled": true},
+        "service": {"type": "LoadBalancer"},
+    })
+}
+
+/// A value to try.
+struct Case {
+    path: Vec<String>,
+    value: Value,
+    /// False for boundary values and strings that YAML or the server might misread.
+    must_render: bool,
+}
+
+fn cases(schema: &Value, path: &[String], found: &mut Vec<Case>) {
+    if let Some(properties) = schema["properties"].as_object() {
+        for (name, property) in properties {
+            cases(
+                property,
+                &[path, std::slice::from_ref(name)].concat(),
+                found,
+            );
+        }
+        return;
+    }
+    let mut valid = [items(&schema["enum"]), items(&schema["examples"])].concat();
+    let mut odd = Vec::new();
+    let types = schema["type"].as_array().cloned();
+    for kind in types.unwrap_or_else(|| schema.get("type").into_iter().cloned().collect()) {
+        match text(&kind) {
+            "boolean" => valid.extend([json!(true), json!(false)]),
+            "string" => odd.extend(["", "123", "a: b, c"].map(Value::from)),
+            // Each replica is a process.
+            "integer" if path == ["replicaCount"] => valid.extend([1, 2, 3].map(Value::from)),
+            "integer" => {
+                valid.push(json!(1));
+                odd.push(schema.get("minimum").cloned().unwrap_or(json!(-1)));
+                odd.push(schema.get("maximum").cloned().unwrap_or(json!(1_000_000)));
+                odd.push(json!(2379));
+            }
+            "array" => valid.push(list_example(&path.join("."))),
+            "object" => valid.push(json!({"example": "1"})),
+            other => panic!("no samples for type {other}"),
+        }
+    }
+    assert!(!valid.is_empty() || !odd.is_empty(), "{path:?} has no type");
+    let valid = valid.into_iter().map(|value| (value, true));
+    for (value, must_render) in valid.chain(odd.into_iter().map(|value| (value, false))) {
+        found.push(Case {
+            path: path.to_vec(),
+            value,
+            must_render,
+        });
+    }
+}
+
+/// Most lists are passed to Kubernetes as they are; these few reach the member.
+fn list_example(path: &str) -> Value {
+    match path {
+        "command" => json!(["etcd", "--snapshot-count=5000"]),
+        "args" => json!(["--snapshot-count=5000"]),
+        "extraEnvVars" => json!([{"name": "ETCD_SNAPSHOT_COUNT", "value": "5000"}]),
+        "extraVolumeMounts" => json!([{"name": "tmp", "mountPath": "/backups"}]),
+        "extraDeploy" => json!([{"kind": "ConfigMap", "metadata": {"name": "extra"}}]),
+        "removedMembers" => json!(["store-quorate-1"]),
+        _ => json!([{"name": "example"}]),
+    }
+}
+
+#[test]
+#[ignore = "needs helm: run ci/chart.sh"]
+fn every_value_of_the_schema_starts_a_member_or_is_rejected_by_name() {
+    let schema = serde_json::from_str(&read("values.schema.json")).expect("it is JSON");
+    let mut all = Vec::new();
+    cases(&schema, &[], &mut all);
+    assert!(all.len() > 300);
+    let (mut started, mut failed) = (BTreeSet::new(), Vec::new());
+    for case in &all {
+        let nest = |value, name: &String| json!({name: value});
+        let change = case.path.iter().rfold(case.value.clone(), nest);
+        let values = merged(&everything_on(), &change);
+        let check = || match Release::install(&values) {
+            Ok(release) => check(&release, &values, &mut started),
+            Err(error) => {
+                assert!(!case.must_render, "{error}");
+                assert!(error.contains(case.path.last().expect("a name")), "{error}");
+            }
+        };
+        if catch_unwind(AssertUnwindSafe(check)).is_err() {
+            failed.push(change.to_string());
+        }
+    }
+    assert!(failed.is_empty(), "{}", failed.join("\n"));
+    assert!(started.len() > 50);
+}
+
+#[test]
+#[ignore = "needs helm: run ci/chart.sh"]
+fn every_combination_of_tls_values_forms_a_cluster() {
+    for bits in 0..8 {
+        let tls = json!({
+            "secureTransport": bits & 1 != 0,
+            "useAutoTLS": bits & 2 != 0,
+            "enableAuthentication": bits & 4 != 0,
+            // Only certificates from a secret need one.
+            "existingSecret": if bits & 3 == 1 { "tls" } else { "" },
+        });
+        println!("{tls}");
+        let values = json!({"replicaCount": 2, "auth": {"client": tls, "peer": tls}});
+        let release = Release::install(&values).expect("it renders");
+        check(&release, &values, &mut BTreeSet::new());
+        let is_ineffective = bits & 4 != 0 && bits != 5;
+        assert_eq!(release.notes.contains("WARNING"), is_ineffective);
+    }
+}
+
+/// Installs a release and follows its notes, unless one with the same processes has been `started`.
+fn check(release: &Release, values: &Value, started: &mut BTreeSet<String>) {
+    release.objects.iter().for_each(check_types);
+    let process = |kind| {
+        let container = &release.pod(kind)["containers"][0];
+        let fields = ["command", "args", "env", "ports", "volumeMounts"];
+        json!([
+            fields.map(|field| &container[field]),
+            container["readinessProbe"]["httpGet"]
+        ])
+    };
+    let password = root_password(release);
+    let key = json!([
+        process("StatefulSet"),
+        process("Job"),
+        release.notes,
+        password
+    ]);
+    if !started.insert(key.to_string()) {
+        return;
+    }
+    let mut pods = Pods::new(values);
+    if release.variable("ETCD_INITIAL_CLUSTER_STATE") == Some("existing") {
+        let new = merged(values, &json!({"initialClusterState": "new"}));
+        pods.start(&Release::install(&new).expect("it renders"));
+    }
+    pods.start(release);
+    if !release.object("Job").is_null() {
+        pods.run_job(release);
+    }
+    let health = pods.run_notes(release);
+    assert!(health.status.success(), "{health:?}");
+}
+
+/// Checks the fields that the templates interpolate, where YAML would read `123` as a number.
+fn check_types(node: &Value) {
+    const STRINGS: [&str; 7] = [
+        "name",
+        "namespace",
+        "image",
+        "secretName",
+        "serviceAccountName",
+        "app.kubernetes.io/name",
+        "interval",
+    ];
+    items(node).iter().for_each(check_types);
+    for (field, value) in node.as_object().into_iter().flatten() {
+        let is_valid = value.is_string() || !STRINGS.contains(&field.as_str());
+        assert!(is_valid, "{field}: {value} is not a string");
+        check_types(value);
+    }
+}
