@@ -119,6 +119,21 @@ impl Directory {
         });
         Ok(places.collect())
     }
+
+    /// The names in all PTR records of an address; empty if the lookup fails.
+    pub(crate) async fn names_of(&self, address: IpAddr) -> Vec<String> {
+        let Ok(found) = self.resolver.reverse_lookup(address).await else {
+            return Vec::new();
+        };
+        let names = found
+            .answers()
+            .iter()
+            .filter_map(|record| match &record.data {
+                RData::PTR(name) => Some(name.0.to_ascii()),
+                _ => None,
+            });
+        names.collect()
+    }
 }
 
 /// What etcd calls a service: with TLS it has another name, and clusters in one domain differ by a suffix.

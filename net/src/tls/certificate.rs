@@ -3,9 +3,9 @@
 use std::net::IpAddr;
 
 use x509_parser::extensions::GeneralName;
-use x509_parser::prelude::{FromDer as _, X509Certificate};
+use x509_parser::prelude::{FromDer as _, X509Certificate, X509Version};
 
-use super::names;
+use super::{names, x509};
 
 /// The certificate of the other side, verified.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,12 +24,11 @@ impl PeerCertificate {
     /// Reads a certificate in DER; none if it is not one.
     pub fn parse(der: &[u8]) -> Option<Self> {
         let (_, certificate) = X509Certificate::from_der(der).ok()?;
-        // Go takes the last of several.
-        let common_name = certificate.subject().iter_common_name().last();
-        let common_name = common_name.and_then(|name| name.as_str().ok());
         let mut dns_names = Vec::new();
         let mut addresses = Vec::new();
         let alternatives = certificate.subject_alternative_name().ok()?;
+        // Go ignores extensions before version 3, so path validation has not checked these.
+        let alternatives = alternatives.filter(|_| certificate.version() == X509Version::V3);
         let alternatives = alternatives.map(|extension| extension.value.general_names.as_slice());
         for name in alternatives.unwrap_or_default() {
             match name {
@@ -39,7 +38,7 @@ impl PeerCertificate {
             }
         }
         Some(Self {
-            common_name: common_name.unwrap_or_default().to_owned(),
+            common_name: x509::common_name(certificate.subject()),
             dns_names,
             addresses,
             serial: certificate.raw_serial().to_vec(),

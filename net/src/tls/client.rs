@@ -1,6 +1,7 @@
 //! The client's side of TLS.
 
 use std::io;
+use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -22,10 +23,16 @@ use super::verify::{AnyServer, Rules, ServerVerifier};
 #[derive(Clone, Debug)]
 pub struct ClientTls {
     /// Made anew when a file changes: the authorities are part of it.
-    config: Arc<Reloaded<ClientConfig>>,
+    config: Arc<Reloaded<Loaded>>,
     protocols: Arc<[Vec<u8>]>,
     /// In place of the host that is dialled; empty for that host.
     server_name: String,
+}
+
+/// The rustls configuration and its verifier, which is `None` if servers are not verified.
+struct Loaded {
+    config: ClientConfig,
+    verifier: Option<ServerVerifier>,
 }
 
 impl ClientTls {
@@ -57,7 +64,7 @@ impl ClientTls {
     /// brackets.
     ///
     /// # Errors
-    /// When the host is no name that a certificate could have, or the server's certificate is not good enough.
+    /// When the handshake fails, or the server's certificate is not valid for the host.
     pub async fn connect<IO>(&self, host: &str, io: IO) -> io::Result<TlsStream<IO>>
     where
         IO: AsyncRead + AsyncWrite + Unpin,
@@ -69,10 +76,17 @@ impl ClientTls {
         let bare = host
             .strip_prefix('[')
             .and_then(|host| host.strip_suffix(']'));
-        let name = ServerName::try_from(bare.unwrap_or(host).to_owned())
-            .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
-        let (config, _) = self.config.current();
-        let mut config = ClientConfig::clone(&config);
+        let (loaded, _) = self.config.current();
+        let mut config = loaded.config.clone();
+        // Go accepts hosts that are not DNS names, such as `etcd.1` or the file name of a socket.
+        // They go to the verifier directly. rustls gets an IP address, for which it sends no SNI.
+        let name = ServerName::try_from(bare.unwrap_or(host).to_owned()).unwrap_or_else(|_| {
+            if let Some(verifier) = &loaded.verifier {
+                let verifier = Arc::new(verifier.for_host(host));
+                config.dangerous().set_certificate_verifier(verifier);
+            }
+            Ipv4Addr::UNSPECIFIED.into()
+        });
         config.alpn_protocols = self.protocols.to_vec();
         let connector = TlsConnector::from(Arc::new(config));
         connector.connect(name, io).await
@@ -80,7 +94,7 @@ impl ClientTls {
 }
 
 /// What the settings and the files make now.
-fn config(info: &TlsInfo) -> Result<ClientConfig, TlsError> {
+fn config(info: &TlsInfo) -> Result<Loaded, TlsError> {
     let provider = suites::provider(info)?;
     let own = if info.is_empty() {
         None
@@ -95,29 +109,35 @@ fn config(info: &TlsInfo) -> Result<ClientConfig, TlsError> {
         let read = move |pair: &[PathBuf]| files::read_pair(pair, &provider);
         Some(Reloaded::new(pair.to_vec(), read)?)
     };
-    let verifier: Arc<dyn ServerCertVerifier> = if info.insecure_skip_verify || info.self_signed {
-        Arc::new(AnyServer::new(Arc::clone(&provider)))
+    let verifier = if info.insecure_skip_verify || info.self_signed {
+        None
     } else {
         let authorities = if info.trusted_ca_file.is_empty() {
             files::system_authorities()
         } else {
             files::read_authorities(info.trusted_ca_file.as_ref())?
         };
-        let rules = Rules::new(info, authorities.certificates.clone(), None);
-        let provider = Arc::clone(&provider);
-        Arc::new(ServerVerifier::new(&authorities, rules, provider)?)
+        Some(ServerVerifier::new(
+            authorities,
+            Rules::new(info, None),
+            &provider,
+        ))
+    };
+    let installed: Arc<dyn ServerCertVerifier> = match &verifier {
+        Some(verifier) => Arc::new(verifier.clone()),
+        None => Arc::new(AnyServer::new(Arc::clone(&provider))),
     };
     let builder = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&suites::versions(info)?)
         .map_err(|error| TlsError::Settings(error.to_string()))?
         .dangerous()
-        .with_custom_certificate_verifier(verifier);
+        .with_custom_certificate_verifier(installed);
     let mut config = match own {
         Some(own) => builder.with_client_cert_resolver(Arc::new(Shown(own))),
         None => builder.with_no_client_auth(),
     };
     config.resumption = Resumption::disabled();
-    Ok(config)
+    Ok(Loaded { config, verifier })
 }
 
 /// The certificate that the files hold now.

@@ -6,15 +6,15 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
 use std::{fmt, io};
 
-use tokio_rustls::rustls::RootCertStore;
 use tokio_rustls::rustls::crypto::CryptoProvider;
+use tokio_rustls::rustls::pki_types::CertificateRevocationListDer;
 use tokio_rustls::rustls::pki_types::pem::PemObject as _;
-use tokio_rustls::rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
 use tokio_rustls::rustls::sign::CertifiedKey;
 use x509_parser::prelude::{CertificateRevocationList, FromDer as _};
 
 use super::info::TlsError;
-use super::pem;
+use super::x509::Roots;
+use super::{pem, words};
 use crate::text;
 
 /// What one looks at to see that a file has changed. A file that is put in the place of another has another number.
@@ -108,40 +108,33 @@ pub(super) fn read_pair(
 }
 
 /// The authorities of a PEM file.
-pub(super) fn read_authorities(path: &Path) -> Result<Authorities, TlsError> {
+///
+/// A certificate that Go rejects is skipped with a warning. etcd rejects the whole file, but one
+/// old certificate in a large bundle should not stop a member.
+pub(super) fn read_authorities(path: &Path) -> Result<Roots, TlsError> {
     let certificates = pem::authorities(&read(path)?).map_err(|words| wrong(path, words))?;
-    if certificates.is_empty() {
-        return Err(wrong(path, "there is no certificate in it"));
+    let mut roots = Roots::default();
+    let mut problem = "there is no certificate in it".to_owned();
+    for certificate in certificates {
+        if let Err(error) = roots.add(certificate) {
+            problem = format!("x509: {}", words::of_certificate(&error));
+            tracing::warn!(path = %path.display(), error = problem, "ignoring an invalid CA certificate");
+        }
     }
-    let mut roots = RootCertStore::empty();
-    for certificate in &certificates {
-        roots
-            .add(certificate.clone())
-            .map_err(|error| wrong(path, error.to_string()))?;
+    if roots.is_empty() {
+        return Err(wrong(path, problem));
     }
-    Ok(Authorities {
-        roots: Arc::new(roots),
-        certificates,
-    })
+    Ok(roots)
 }
 
 /// The authorities that the system trusts.
-pub(super) fn system_authorities() -> Authorities {
-    let mut roots = RootCertStore::empty();
+pub(super) fn system_authorities() -> Roots {
+    let mut roots = Roots::default();
     // A file that cannot be read makes nothing trusted.
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    Authorities {
-        roots: Arc::new(roots),
-        certificates: Vec::new(),
+    for certificate in rustls_native_certs::load_native_certs().certs {
+        let _ = roots.add(certificate);
     }
-}
-
-/// The authorities that are trusted.
-#[derive(Debug)]
-pub(super) struct Authorities {
-    pub(super) roots: Arc<RootCertStore>,
-    /// The same, whole. A server whose own certificate is in the list needs no issuer.
-    pub(super) certificates: Vec<CertificateDer<'static>>,
+    roots
 }
 
 /// Serial numbers that are revoked, most significant byte first and without leading zeros.

@@ -19,7 +19,6 @@ mod files;
 mod info;
 mod names;
 mod pem;
-mod purpose;
 pub mod self_signed;
 mod server;
 mod suites;
@@ -27,8 +26,8 @@ mod suites;
 mod tests;
 mod validity;
 mod verify;
-mod version1;
 mod words;
+mod x509;
 
 pub use tokio_rustls::client::TlsStream as ClientStream;
 pub use tokio_rustls::rustls::ServerConnection;

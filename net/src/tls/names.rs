@@ -4,20 +4,29 @@ use std::net::IpAddr;
 
 use super::certificate::PeerCertificate;
 use super::info::quoted;
+use crate::srv::Directory;
 
 /// Whether a name of a certificate, which may begin with `*.`, is this host. The star stands for one label.
+///
+/// If either is not a valid host name, they must be equal, ignoring case.
 pub(super) fn matches(pattern: &str, host: &str) -> bool {
-    let host = host.strip_suffix('.').unwrap_or(host);
-    let pattern = pattern.strip_suffix('.').unwrap_or(pattern);
-    if host.is_empty() || pattern.is_empty() {
-        return false;
+    let relative = host.strip_suffix('.').unwrap_or(host);
+    let parent = pattern.strip_prefix("*.");
+    if !is_host_name(relative) || !is_host_name(parent.unwrap_or(pattern)) {
+        return !relative.is_empty() && pattern.eq_ignore_ascii_case(host);
     }
-    match pattern.strip_prefix("*.") {
-        None => pattern.eq_ignore_ascii_case(host),
-        Some(parent) => host
+    match parent {
+        None => pattern.eq_ignore_ascii_case(relative),
+        Some(parent) => relative
             .split_once('.')
-            .is_some_and(|(label, rest)| !label.is_empty() && rest.eq_ignore_ascii_case(parent)),
+            .is_some_and(|(_, rest)| rest.eq_ignore_ascii_case(parent)),
     }
+}
+
+fn is_host_name(name: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
+    name.split('.')
+        .all(|label| !label.is_empty() && !label.starts_with('-') && label.bytes().all(is_allowed))
 }
 
 /// Whether a client's certificate is for the address that it comes from; a certificate without names passes.
@@ -55,18 +64,44 @@ pub(super) async fn check_address(
     ))
 }
 
-/// Asks for the address's name.
+/// Whether a reverse lookup of the address yields one of `dns_names`.
 async fn has_name(address: IpAddr, dns_names: &[String]) -> bool {
     let looked_up = tokio::task::spawn_blocking(move || dns_lookup::lookup_addr(&address)).await;
-    let Ok(Ok(name)) = looked_up else {
+    let Ok(Ok(first)) = looked_up else {
         return false;
     };
-    let name = name.strip_suffix('.').unwrap_or(&name);
+    if is_listed(&first, dns_names) {
+        return true;
+    }
+    // The C library returns one name, but etcd tries all: the aliases in the hosts file, or else
+    // every PTR record. A Kubernetes pod has one for each service that selects it.
+    let hosts = std::fs::read_to_string("/etc/hosts").unwrap_or_default();
+    let mut names = names_in_hosts_file(&hosts, address);
+    if names.is_empty() {
+        names = Directory::system().names_of(address).await;
+    }
+    names.iter().any(|name| is_listed(name, dns_names))
+}
+
+fn is_listed(name: &str, dns_names: &[String]) -> bool {
+    let name = name.strip_suffix('.').unwrap_or(name);
     // Here a star stands for any number of labels: that is etcd's.
     dns_names.iter().any(|known| match known.strip_prefix('*') {
         Some(parent) if parent.starts_with('.') => name.ends_with(parent),
         _ => known == name,
     })
+}
+
+fn names_in_hosts_file(text: &str, address: IpAddr) -> Vec<String> {
+    let mut names = Vec::new();
+    for line in text.lines() {
+        let entry = line.split('#').next().unwrap_or_default();
+        let mut fields = entry.split_whitespace();
+        if fields.next().is_some_and(|it| it.parse() == Ok(address)) {
+            names.extend(fields.map(str::to_owned));
+        }
+    }
+    names
 }
 
 /// Asks for the names' addresses.
@@ -79,4 +114,16 @@ async fn has_address(dns_names: &[String], address: IpAddr) -> bool {
         }
     }
     false
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_alias_in_the_hosts_file_names_the_address() {
+        let hosts = "10.0.0.1 a a.etcd # b.etcd\n10.0.0.10 c\n# 10.0.0.1 d\n10.0.0.1\te\n";
+        let names = names_in_hosts_file(hosts, [10, 0, 0, 1].into());
+        assert_eq!(names, ["a", "a.etcd", "e"]);
+    }
 }

@@ -163,8 +163,8 @@ fn config(info: &TlsInfo) -> Result<ServerConfig, TlsError> {
             let file = vec![PathBuf::from(&info.crl_file)];
             Reloaded::new(file, Revoked::read)
         });
-        let rules = Rules::new(info, authorities.certificates.clone(), revoked.transpose()?);
-        let verifier = ClientVerifier::new(&authorities, rules, provider)?;
+        let rules = Rules::new(info, revoked.transpose()?);
+        let verifier = ClientVerifier::new(authorities, rules, &provider)?;
         builder.with_client_cert_verifier(Arc::new(verifier))
     } else {
         builder.with_no_client_auth()

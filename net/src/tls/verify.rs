@@ -1,31 +1,24 @@
 //! The verifiers that rustls asks about the other side's certificate.
 //!
-//! webpki builds the chains. Added to it are etcd's lists (common names, hosts, revoked numbers), Go's rule that a
-//! certificate which is itself among the trusted ones needs no issuer, Go's reading of what a certificate is for
-//! (`purpose.rs`), clients' certificates of X.509's first version (`version1.rs`), and a client that trusts any server.
+//! They validate the chain ([`super::x509`]) and the host name, then apply etcd's lists of allowed
+//! common names, allowed hosts and revoked serial numbers.
 
 use std::sync::Arc;
 
-use tokio_rustls::rustls::client::WebPkiServerVerifier;
 use tokio_rustls::rustls::client::danger::{
     HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier,
 };
-use tokio_rustls::rustls::crypto::{
-    CryptoProvider, WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature,
-};
+use tokio_rustls::rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use tokio_rustls::rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore,
-    SignatureScheme,
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme,
 };
-use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use super::certificate::PeerCertificate;
-use super::files::{Authorities, Reloaded, Revoked};
+use super::files::{Reloaded, Revoked};
 use super::info::{TlsError, TlsInfo};
-use super::{purpose, version1};
+use super::x509::{Roots, Usage, invalid, signature};
 
 /// What a certificate must be besides valid.
 #[derive(Debug)]
@@ -33,21 +26,14 @@ pub(super) struct Rules {
     allowed_cns: Vec<String>,
     allowed_hostnames: Vec<String>,
     revoked: Option<Reloaded<Revoked>>,
-    /// Certificates that are believed as they are.
-    trusted: Vec<CertificateDer<'static>>,
 }
 
 impl Rules {
-    pub(super) fn new(
-        info: &TlsInfo,
-        trusted: Vec<CertificateDer<'static>>,
-        revoked: Option<Reloaded<Revoked>>,
-    ) -> Self {
+    pub(super) fn new(info: &TlsInfo, revoked: Option<Reloaded<Revoked>>) -> Self {
         Self {
             allowed_cns: info.allowed_cns.clone(),
             allowed_hostnames: info.allowed_hostnames.clone(),
             revoked,
-            trusted,
         }
     }
 
@@ -87,83 +73,41 @@ impl Rules {
         }
         Ok(())
     }
-
-    fn trusts(&self, certificate: &CertificateDer<'_>) -> bool {
-        self.trusted.iter().any(|trusted| trusted == certificate)
-    }
-}
-
-/// What a certificate is used for.
-#[derive(Clone, Copy)]
-pub(super) enum Usage {
-    Client,
-    Server,
-}
-
-/// A certificate whose issuer is no matter must still be of its time and for this use.
-fn check_trusted(
-    certificate: &CertificateDer<'_>,
-    usage: Usage,
-    now: UnixTime,
-) -> Result<(), Error> {
-    let (_, parsed) =
-        X509Certificate::from_der(certificate).map_err(|_| CertificateError::BadEncoding)?;
-    let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
-    if now < parsed.validity().not_before.timestamp() {
-        return Err(CertificateError::NotValidYet.into());
-    }
-    if now > parsed.validity().not_after.timestamp() {
-        return Err(CertificateError::Expired.into());
-    }
-    let usages = parsed
-        .extended_key_usage()
-        .map_err(|_| CertificateError::BadEncoding)?;
-    let is_for_this = usages.is_none_or(|usages| {
-        let usages = usages.value;
-        usages.any
-            || match usage {
-                Usage::Client => usages.client_auth,
-                Usage::Server => usages.server_auth,
-            }
-    });
-    if is_for_this {
-        Ok(())
-    } else {
-        Err(CertificateError::InvalidPurpose.into())
-    }
 }
 
 /// Demands a certificate of every client.
 #[derive(Debug)]
 pub(super) struct ClientVerifier {
-    chains: Arc<dyn ClientCertVerifier>,
-    roots: Arc<RootCertStore>,
+    roots: Roots,
+    subjects: Vec<DistinguishedName>,
     rules: Rules,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
 impl ClientVerifier {
     pub(super) fn new(
-        authorities: &Authorities,
+        roots: Roots,
         rules: Rules,
-        provider: Arc<CryptoProvider>,
+        provider: &CryptoProvider,
     ) -> Result<Self, TlsError> {
-        let roots = Arc::clone(&authorities.roots);
-        let algorithms = provider.signature_verification_algorithms;
-        let chains =
-            WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), provider).build();
+        if roots.is_empty() {
+            return Err(TlsError::Settings(
+                "client certificates are required, but the system trusts no CA; set a trusted CA file"
+                    .to_owned(),
+            ));
+        }
         Ok(Self {
-            chains: chains.map_err(|error| TlsError::Settings(error.to_string()))?,
+            subjects: roots.subjects(),
             roots,
             rules,
-            algorithms,
+            algorithms: provider.signature_verification_algorithms,
         })
     }
 }
 
 impl ClientCertVerifier for ClientVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.chains.root_hint_subjects()
+        &self.subjects
     }
 
     fn verify_client_cert(
@@ -172,27 +116,13 @@ impl ClientCertVerifier for ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        if self.rules.trusts(end_entity) {
-            check_trusted(end_entity, Usage::Client, now)?;
-        } else if let Some(certificate) = version1::parse(end_entity) {
-            version1::check_issuer(&certificate, &self.rules.trusted, &self.algorithms)?;
-            check_trusted(end_entity, Usage::Client, now)?;
-        } else if let Err(error) = self
-            .chains
-            .verify_client_cert(end_entity, intermediates, now)
-        {
-            if !purpose::is_reason(&error) {
-                return Err(error);
-            }
-            purpose::check_chain(
-                end_entity,
-                intermediates,
-                &self.roots,
-                now,
-                Usage::Client,
-                &self.algorithms,
-            )?;
-        }
+        self.roots.verify(
+            end_entity,
+            intermediates,
+            Usage::Client,
+            now,
+            &self.algorithms,
+        )?;
         self.rules.check(end_entity, intermediates)?;
         Ok(ClientCertVerified::assertion())
     }
@@ -203,10 +133,7 @@ impl ClientCertVerifier for ClientVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        match version1::parse(cert) {
-            Some(cert) => version1::check_tls12_signature(message, &cert, dss, &self.algorithms),
-            None => self.chains.verify_tls12_signature(message, cert, dss),
-        }
+        signature::check_tls12(message, cert, dss, &self.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -215,48 +142,40 @@ impl ClientCertVerifier for ClientVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        match version1::parse(cert) {
-            Some(cert) => version1::check_tls13_signature(message, &cert, dss, &self.algorithms),
-            None => self.chains.verify_tls13_signature(message, cert, dss),
-        }
+        signature::check_tls13(message, cert, dss, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.chains.supported_verify_schemes()
+        self.algorithms.supported_schemes()
     }
 }
 
 /// Demands that the server's certificate is valid for the name that was asked for.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct ServerVerifier {
-    /// None when there is no authority at all: then only trusted certificates pass.
-    chains: Option<Arc<WebPkiServerVerifier>>,
-    roots: Arc<RootCertStore>,
-    rules: Rules,
-    provider: Arc<CryptoProvider>,
+    roots: Arc<Roots>,
+    rules: Arc<Rules>,
+    algorithms: WebPkiSupportedAlgorithms,
+    /// Replaces the server name that rustls passes in.
+    host: Option<String>,
 }
 
 impl ServerVerifier {
-    pub(super) fn new(
-        authorities: &Authorities,
-        rules: Rules,
-        provider: Arc<CryptoProvider>,
-    ) -> Result<Self, TlsError> {
-        let roots = Arc::clone(&authorities.roots);
-        let chains = if roots.is_empty() {
-            None
-        } else {
-            let (roots, provider) = (Arc::clone(&roots), Arc::clone(&provider));
-            let builder = WebPkiServerVerifier::builder_with_provider(roots, provider);
-            let built = builder.build();
-            Some(built.map_err(|error| TlsError::Settings(error.to_string()))?)
-        };
-        Ok(Self {
-            chains,
-            roots,
-            rules,
-            provider,
-        })
+    pub(super) fn new(roots: Roots, rules: Rules, provider: &CryptoProvider) -> Self {
+        Self {
+            roots: Arc::new(roots),
+            rules: Arc::new(rules),
+            algorithms: provider.signature_verification_algorithms,
+            host: None,
+        }
+    }
+
+    /// A verifier for a host that [`ServerName`] cannot represent.
+    pub(super) fn for_host(&self, host: &str) -> Self {
+        Self {
+            host: Some(host.to_owned()),
+            ..self.clone()
+        }
     }
 }
 
@@ -266,39 +185,18 @@ impl ServerCertVerifier for ServerVerifier {
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         server_name: &ServerName<'_>,
-        ocsp_response: &[u8],
+        _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        if self.rules.trusts(end_entity) {
-            check_trusted(end_entity, Usage::Server, now)?;
-            check_host(end_entity, server_name)?;
-        } else {
-            let chains = self
-                .chains
-                .as_ref()
-                .ok_or(CertificateError::UnknownIssuer)?;
-            let checked = chains.verify_server_cert(
-                end_entity,
-                intermediates,
-                server_name,
-                ocsp_response,
-                now,
-            );
-            if let Err(error) = checked {
-                if !purpose::is_reason(&error) {
-                    return Err(error);
-                }
-                purpose::check_chain(
-                    end_entity,
-                    intermediates,
-                    &self.roots,
-                    now,
-                    Usage::Server,
-                    &self.provider.signature_verification_algorithms,
-                )?;
-                check_host(end_entity, server_name)?;
-            }
-        }
+        self.roots.verify(
+            end_entity,
+            intermediates,
+            Usage::Server,
+            now,
+            &self.algorithms,
+        )?;
+        let server_name = server_name.to_str();
+        check_host(end_entity, self.host.as_deref().unwrap_or(&server_name))?;
         self.rules.check(end_entity, intermediates)?;
         Ok(ServerCertVerified::assertion())
     }
@@ -309,8 +207,7 @@ impl ServerCertVerifier for ServerVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let algorithms = &self.provider.signature_verification_algorithms;
-        verify_tls12_signature(message, cert, dss, algorithms)
+        signature::check_tls12(message, cert, dss, &self.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -319,27 +216,31 @@ impl ServerCertVerifier for ServerVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let algorithms = &self.provider.signature_verification_algorithms;
-        verify_tls13_signature(message, cert, dss, algorithms)
+        signature::check_tls13(message, cert, dss, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        let algorithms = &self.provider.signature_verification_algorithms;
-        algorithms.supported_schemes()
+        self.algorithms.supported_schemes()
     }
 }
 
 /// Whether a certificate is for the host that was asked for.
-fn check_host(certificate: &CertificateDer<'_>, host: &ServerName<'_>) -> Result<(), Error> {
+fn check_host(certificate: &CertificateDer<'_>, host: &str) -> Result<(), CertificateError> {
     let certificate = PeerCertificate::parse(certificate).ok_or(CertificateError::BadEncoding)?;
-    if certificate.is_for_host(&host.to_str()) {
+    if certificate.is_for_host(host) {
         return Ok(());
     }
-    let wrong = CertificateError::NotValidForNameContext {
-        expected: host.to_owned(),
-        presented: certificate.dns_names,
-    };
-    Err(wrong.into())
+    let mut presented = certificate.dns_names;
+    presented.extend(certificate.addresses.iter().map(ToString::to_string));
+    Err(match ServerName::try_from(host.to_owned()) {
+        Ok(expected) => CertificateError::NotValidForNameContext {
+            expected,
+            presented,
+        },
+        Err(_) => invalid(format!(
+            "certificate not valid for name {host:?}; it is only valid for {presented:?}"
+        )),
+    })
 }
 
 /// Takes any certificate: a man in the middle can show one of his own. So signatures are not checked either.

@@ -49,7 +49,7 @@ fn of_rustls(error: &Error) -> String {
     }
 }
 
-fn of_certificate(error: &CertificateError) -> String {
+pub(super) fn of_certificate(error: &CertificateError) -> String {
     match error {
         // The second one is by an authority of the same name.
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
@@ -64,6 +64,8 @@ fn of_certificate(error: &CertificateError) -> String {
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
             "certificate specifies an incompatible key usage".to_owned()
         }
+        CertificateError::BadEncoding => "malformed certificate".to_owned(),
+        CertificateError::Other(reason) => reason.to_string(),
         other => other.to_string(),
     }
 }

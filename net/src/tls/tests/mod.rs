@@ -1,6 +1,7 @@
 //! Both sides against each other, over a pipe, with certificates that are made here.
 
 mod authority;
+mod go;
 mod own;
 mod purpose;
 mod settings;

@@ -1,6 +1,11 @@
 //! Whose certificates are accepted.
 
+use std::sync::Arc;
+
 use rcgen::PKCS_ECDSA_P521_SHA512;
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::rustls::ServerConfig;
+use tokio_rustls::rustls::sign::SingleCertAndKey;
 
 use super::*;
 
@@ -50,6 +55,32 @@ async fn who_trusts_an_authority_demands_its_certificates() {
     meet_by(&server, &client)
         .await
         .expect_err("a certificate of another authority");
+}
+
+#[tokio::test]
+async fn a_valid_certificate_is_rejected_without_its_private_key() {
+    let authority = Authority::new();
+    let provider = suites::provider(&TlsInfo::default()).unwrap();
+    let [mut stolen, own] = ["victim", "thief"].map(|name| {
+        authority.issue(name, Leaf::default());
+        let pair = ["pem", "key"].map(|kind| authority.path(&format!("{name}.{kind}")).into());
+        files::read_pair(&pair, &provider).unwrap()
+    });
+    stolen.key = own.key;
+    let genuine = ServerTls::new(&authority.settings("victim", false)).unwrap();
+    let mut config = ServerConfig::clone(&genuine.config());
+    config.cert_resolver = Arc::new(SingleCertAndKey::from(stolen));
+    let acceptor = TlsAcceptor::from(Arc::new(config));
+    for version in ["TLS1.2", "TLS1.3"] {
+        let client = ClientTls::new(&TlsInfo {
+            max_version: TlsVersion::parse(version).unwrap(),
+            ..authority.stranger()
+        });
+        let (client, (near, far)) = (client.unwrap(), tokio::io::duplex(64 * 1024));
+        let (connected, _) = tokio::join!(client.connect("localhost", near), acceptor.accept(far));
+        let error = connected.expect_err(version).to_string();
+        assert!(error.contains("BadSignature"), "{version}: {error}");
+    }
 }
 
 /// Those that etcd makes for itself are on this curve.

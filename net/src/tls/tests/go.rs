@@ -1,0 +1,135 @@
+//! The verifiers against verdicts recorded from Go's `crypto/tls` on the same certificates.
+
+use std::time::Duration;
+
+use base64::prelude::{BASE64_STANDARD as BASE64, Engine as _};
+use tokio_rustls::rustls::client::danger::ServerCertVerifier as _;
+use tokio_rustls::rustls::pki_types::{CertificateDer, UnixTime};
+use tokio_rustls::rustls::server::danger::ClientCertVerifier as _;
+
+use super::super::verify::{ClientVerifier, Rules, ServerVerifier};
+use super::super::x509::Roots;
+use super::*;
+
+/// 2030-01-01T00:00:00Z, the time at which Go verified.
+const NOW: UnixTime = UnixTime::since_unix_epoch(Duration::from_secs(1_893_456_000));
+
+/// Cases that Go accepts and Quorate rejects. `docs/security.md` lists them.
+const STRICTER: [&str; 3] = [
+    "P-224 CA signs with SHA-256",
+    "RSA 1024 CA signs with SHA-256",
+    "RSA 1024 leaf key",
+];
+
+/// The columns of each row of the table.
+fn rows() -> impl Iterator<Item = [&'static str; 6]> {
+    let lines = include_str!("go/verdicts.txt").lines();
+    lines.filter(|line| !line.starts_with('#')).map(|line| {
+        let columns: Vec<_> = line.split(" | ").collect();
+        columns.try_into().expect("a row has six columns")
+    })
+}
+
+fn certificates(line_numbers: &str) -> Vec<CertificateDer<'static>> {
+    let read = |number: &str| {
+        let number: usize = number.parse().expect("a line number");
+        let line = include_str!("go/certificates.txt").lines().nth(number - 1);
+        BASE64.decode(line.expect("the line exists")).unwrap()
+    };
+    line_numbers.split(' ').map(read).map(Into::into).collect()
+}
+
+fn roots(line_numbers: &str) -> Roots {
+    let mut roots = Roots::default();
+    for certificate in certificates(line_numbers) {
+        // Some cases have a malformed root, which neither side trusts.
+        let _ = roots.add(certificate);
+    }
+    roots
+}
+
+#[test]
+fn chains_are_accepted_exactly_when_go_accepts_them() {
+    let info = TlsInfo::default();
+    let provider = suites::provider(&info).unwrap();
+    let mut mismatches = Vec::new();
+    for [go_server, go_client, case, host, bundle, chain] in rows() {
+        let chain = certificates(chain);
+        let (leaf, rest) = (&chain[0], &chain[1..]);
+        let server = ServerVerifier::new(roots(bundle), Rules::new(&info, None), &provider)
+            .for_host(host)
+            .verify_server_cert(leaf, rest, &LOOPBACK.into(), &[], NOW)
+            .map(drop)
+            .map_err(|error| error.to_string());
+        let client = ClientVerifier::new(roots(bundle), Rules::new(&info, None), &provider)
+            .map_err(|error| error.to_string())
+            .and_then(|verifier| {
+                let verified = verifier.verify_client_cert(leaf, rest, NOW);
+                verified.map(drop).map_err(|error| error.to_string())
+            });
+        for (role, go, ours) in [("server", go_server, server), ("client", go_client, client)] {
+            if ours.is_ok() != (go == "accept" && !STRICTER.contains(&case)) {
+                mismatches.push(format!("{case}, {role} {host}: Go: {go}, ours: {ours:?}"));
+            }
+        }
+    }
+    assert!(rows().count() > 250, "the table is truncated");
+    assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
+}
+
+/// The common name is the user name, and what `--peer-cert-allowed-cn` is compared with.
+#[test]
+fn common_names_are_decoded_from_every_string_type() {
+    for (wanted, name) in [("T61String subject", "jürg"), ("BMPString subject", "ab")] {
+        let [.., chain] = rows().find(|row| row[2] == wanted).expect("a case");
+        let certificate = PeerCertificate::parse(&certificates(chain)[0]).unwrap();
+        assert_eq!(certificate.common_name, name);
+    }
+}
+
+#[test]
+fn the_search_for_a_path_is_bounded() {
+    let row = rows().find(|row| row[2] == "intermediates that sign each other");
+    let [.., bundle, chain] = row.expect("a case");
+    let chain = certificates(chain);
+    let copies: Vec<_> = chain[1..].iter().cycle().take(200).cloned().collect();
+    let provider = suites::provider(&TlsInfo::default()).unwrap();
+    let algorithms = &provider.signature_verification_algorithms;
+    let verified = roots(bundle).verify(&chain[0], &copies, x509::Usage::Client, NOW, algorithms);
+    let reason = words::of_certificate(&verified.unwrap_err());
+    assert!(reason.contains("too many candidate issuers"), "{reason}");
+}
+
+#[tokio::test]
+async fn a_handshake_verifies_hosts_that_are_not_public_dns_names() {
+    let authority = Authority::new();
+    let hosts = &["*.etcd", "etcd.1"];
+    authority.issue(
+        "server",
+        Leaf {
+            hosts,
+            ..Leaf::default()
+        },
+    );
+    let server = authority.settings("server", false);
+    for (host, is_valid) in [
+        ("a.etcd", true),
+        ("a-.etcd", true),
+        ("etcd.1", true),
+        ("etcd.2", false),
+        ("a.b.etcd", false),
+    ] {
+        let client = TlsInfo {
+            server_name: host.to_owned(),
+            ..authority.stranger()
+        };
+        match meet_by(&server, &client).await {
+            Ok(_) => assert!(is_valid, "{host}"),
+            Err(error) => {
+                let reason = reason(&error);
+                let expected = format!("not valid for name {host:?}");
+                assert!(!is_valid && reason.contains(&expected), "{host}: {reason}");
+            }
+        }
+    }
+}

@@ -1,0 +1,207 @@
+//! Certificate path validation by the rules of Go's `crypto/x509`, which etcd uses.
+//!
+//! rustls's own verifier, webpki, follows the rules of the public web, and disagrees with Go in
+//! both directions on certificates from private CAs. It rejects `*.etcd`, X.509 version 1 and a CA
+//! as a leaf, and it accepts an expired root. So x509-parser decodes, the crypto provider checks
+//! signatures, and this module decides. `tests/go/verdicts.txt` records what Go decides.
+
+mod constraints;
+mod parse;
+mod policies;
+pub(super) mod signature;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio_rustls::rustls::crypto::WebPkiSupportedAlgorithms;
+use tokio_rustls::rustls::pki_types::{CertificateDer, UnixTime};
+use tokio_rustls::rustls::{CertificateError, DistinguishedName, OtherError};
+use x509_parser::time::ASN1Time;
+
+pub(super) use self::parse::{Certificate, common_name};
+
+/// Issuer candidates tried for one handshake, as in Go. This bounds the CPU time and the recursion
+/// depth that a crafted chain can cause.
+const CANDIDATES_MAX: usize = 100;
+
+/// The role in which a certificate is presented.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Usage {
+    Client,
+    Server,
+}
+
+/// The trusted certificates.
+#[derive(Debug, Default)]
+pub(super) struct Roots(Vec<Root>);
+
+#[derive(Debug)]
+struct Root {
+    /// Kept separately, so that a handshake parses only the roots that its chain names.
+    subject: Vec<u8>,
+    der: CertificateDer<'static>,
+}
+
+impl Roots {
+    /// Trusts a certificate, unless Go would fail to parse it.
+    pub(super) fn add(&mut self, der: CertificateDer<'static>) -> Result<(), CertificateError> {
+        let subject = Certificate::parse(&der)?.subject().to_vec();
+        self.0.push(Root { subject, der });
+        Ok(())
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// The CA names that a server announces when it requests a client certificate.
+    pub(super) fn subjects(&self) -> Vec<DistinguishedName> {
+        let subjects = self.0.iter().map(|root| root.subject.clone());
+        subjects.map(DistinguishedName::from).collect()
+    }
+
+    /// Checks that some path leads from `leaf` to a root and is valid for `usage` at `now`.
+    /// `intermediates` may be in any order and include unrelated certificates. The caller checks
+    /// the host name.
+    pub(super) fn verify(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        usage: Usage,
+        now: UnixTime,
+        algorithms: &WebPkiSupportedAlgorithms,
+    ) -> Result<(), CertificateError> {
+        let is_trusted = self.0.iter().any(|root| root.der == *leaf);
+        let leaf = Certificate::parse(leaf)?;
+        let intermediates = intermediates.iter().map(|der| Certificate::parse(der));
+        let intermediates = intermediates.collect::<Result<Vec<_>, _>>()?;
+        signature::check_key(&leaf)?;
+        check_alone(&leaf, now)?;
+        if is_trusted {
+            return check_path(&[&leaf], usage);
+        }
+        let is_named = |root: &&Root| {
+            let mut presented = intermediates.iter().chain([&leaf]);
+            presented.any(|certificate| certificate.issuer() == root.subject)
+        };
+        let roots = self.0.iter().filter(is_named);
+        let roots = roots.map(|root| Certificate::parse(&root.der));
+        let search = Search {
+            roots: &roots.collect::<Result<Vec<_>, _>>()?,
+            intermediates: &intermediates,
+            usage,
+            now,
+            algorithms,
+        };
+        search.extend(&[&leaf], &mut { CANDIDATES_MAX })
+    }
+}
+
+/// A depth-first search for a valid path.
+struct Search<'a> {
+    roots: &'a [Certificate<'a>],
+    intermediates: &'a [Certificate<'a>],
+    usage: Usage,
+    now: UnixTime,
+    algorithms: &'a WebPkiSupportedAlgorithms,
+}
+
+impl<'a> Search<'a> {
+    /// Completes `path`, which starts at the leaf. On failure, returns the first error that says
+    /// more than "unknown issuer".
+    fn extend(
+        &self,
+        path: &[&'a Certificate<'a>],
+        candidates_left: &mut usize,
+    ) -> Result<(), CertificateError> {
+        let child = path.last().expect("a path starts with its leaf");
+        let roots = self.roots.iter().map(|root| (root, true));
+        let candidates = roots.chain(self.intermediates.iter().map(|it| (it, false)));
+        let mut failure = CertificateError::UnknownIssuer;
+        for (issuer, is_root) in candidates.filter(|(it, _)| it.subject() == child.issuer()) {
+            *candidates_left = candidates_left
+                .checked_sub(1)
+                .ok_or_else(|| invalid("certificate chain has too many candidate issuers"))?;
+            if path.iter().any(|known| known.is_same_entity(issuer)) {
+                continue;
+            }
+            let longer = [path, &[issuer]].concat();
+            let completed = signature::check_certificate(child, issuer, self.algorithms)
+                .and_then(|()| check_issuer(issuer, is_root, path.len() - 1))
+                .and_then(|()| check_alone(issuer, self.now))
+                .and_then(|()| match is_root {
+                    true => check_path(&longer, self.usage),
+                    false => self.extend(&longer, candidates_left),
+                });
+            match completed {
+                Ok(()) => return Ok(()),
+                Err(error) if failure == CertificateError::UnknownIssuer => failure = error,
+                Err(_) => {}
+            }
+        }
+        Err(failure)
+    }
+}
+
+/// The checks that apply to every certificate of a path, including the root.
+fn check_alone(certificate: &Certificate<'_>, now: UnixTime) -> Result<(), CertificateError> {
+    if let Some(oid) = &certificate.unhandled_critical {
+        return Err(invalid(format!(
+            "unhandled critical extension {oid} in {certificate}"
+        )));
+    }
+    let validity = certificate.x509.validity();
+    let unix = |time: ASN1Time| {
+        let seconds = u64::try_from(time.timestamp()).unwrap_or(0);
+        UnixTime::since_unix_epoch(Duration::from_secs(seconds))
+    };
+    let (time, not_before, not_after) = (now, unix(validity.not_before), unix(validity.not_after));
+    if time < not_before {
+        return Err(CertificateError::NotValidYetContext { time, not_before });
+    }
+    if time > not_after {
+        return Err(CertificateError::ExpiredContext { time, not_after });
+    }
+    Ok(())
+}
+
+/// Checks that `issuer` may sign certificates, with this many intermediates below it.
+fn check_issuer(
+    issuer: &Certificate<'_>,
+    is_root: bool,
+    intermediates_below: usize,
+) -> Result<(), CertificateError> {
+    // Before version 3 there were no extensions, so only the CA bundle can vouch for a CA.
+    let is_ca = issuer.is_ca || (is_root && !issuer.is_version3());
+    if !is_ca || issuer.forbids_certificate_signing {
+        return Err(invalid(format!(
+            "certificate signed by unknown authority: {issuer} is not a CA; it needs the basic \
+             constraint CA:TRUE and, if it has a key usage, keyCertSign"
+        )));
+    }
+    match issuer.path_length_max {
+        Some(max) if intermediates_below > max as usize => Err(invalid(format!(
+            "too many intermediates for path length constraint of {issuer}"
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// The checks that need the whole path, from the leaf to the root.
+fn check_path(path: &[&Certificate<'_>], usage: Usage) -> Result<(), CertificateError> {
+    if !path.iter().all(|certificate| certificate.allows(usage)) {
+        return Err(CertificateError::InvalidPurpose);
+    }
+    constraints::check(path)?;
+    policies::check(path)
+}
+
+/// A reason for which rustls has no error variant.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct Invalid(String);
+
+/// Rejects a certificate with this message.
+pub(super) fn invalid(reason: impl Into<String>) -> CertificateError {
+    CertificateError::Other(OtherError(Arc::new(Invalid(reason.into()))))
+}

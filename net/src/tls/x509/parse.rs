@@ -1,0 +1,234 @@
+//! Decodes a certificate, and rejects the malformed ones that x509-parser tolerates and Go does not.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use tokio_rustls::rustls::CertificateError;
+use x509_parser::asn1_rs::{Any, Oid, Tag};
+use x509_parser::extensions::{
+    ExtendedKeyUsage, GeneralName, NameConstraints, ParsedExtension, X509Extension,
+};
+use x509_parser::prelude::{FromDer as _, X509Certificate, X509Name, X509Version};
+
+use super::policies::Policies;
+use super::{Usage, constraints, invalid};
+
+/// The extensions that Go interprets. They must be well-formed; all others must not be critical.
+const INTERPRETED: [&str; 13] = [
+    "1.3.6.1.5.5.7.1.1", // authority information access
+    "2.5.29.14",         // subject key identifier
+    "2.5.29.15",         // key usage
+    "2.5.29.17",         // subject alternative name
+    "2.5.29.19",         // basic constraints
+    "2.5.29.30",         // name constraints
+    "2.5.29.31",         // CRL distribution points
+    "2.5.29.32",         // certificate policies
+    "2.5.29.33",         // policy mappings
+    "2.5.29.35",         // authority key identifier
+    "2.5.29.36",         // policy constraints
+    "2.5.29.37",         // extended key usage
+    "2.5.29.54",         // inhibit anyPolicy
+];
+
+/// A well-formed certificate, with the extensions that path validation needs.
+pub(in crate::tls) struct Certificate<'a> {
+    pub(super) x509: X509Certificate<'a>,
+    pub(super) is_ca: bool,
+    pub(super) path_length_max: Option<u32>,
+    pub(super) forbids_certificate_signing: bool,
+    extended_key_usage: Option<ExtendedKeyUsage<'a>>,
+    /// The subject alternative names.
+    pub(super) names: Vec<GeneralName<'a>>,
+    pub(super) name_constraints: Option<NameConstraints<'a>>,
+    pub(super) policies: Policies,
+    /// A critical extension that is not understood. It invalidates only paths that use this
+    /// certificate.
+    pub(super) unhandled_critical: Option<Oid<'a>>,
+}
+
+impl<'a> Certificate<'a> {
+    pub(in crate::tls) fn parse(der: &'a [u8]) -> Result<Self, CertificateError> {
+        let Ok(([], x509)) = X509Certificate::from_der(der) else {
+            return Err(CertificateError::BadEncoding);
+        };
+        let mut certificate = Self {
+            x509,
+            is_ca: false,
+            path_length_max: None,
+            forbids_certificate_signing: false,
+            extended_key_usage: None,
+            names: Vec::new(),
+            name_constraints: None,
+            policies: Policies::default(),
+            unhandled_critical: None,
+        };
+        let checked = certificate.check_fields();
+        match checked.and_then(|()| certificate.read_extensions()) {
+            Ok(()) => Ok(certificate),
+            Err(problem) => Err(invalid(format!("{problem} in {certificate}"))),
+        }
+    }
+
+    /// The subject's name in DER. Names are compared byte by byte.
+    pub(super) fn subject(&self) -> &[u8] {
+        self.x509.subject().as_raw()
+    }
+
+    /// The issuer's name in DER.
+    pub(super) fn issuer(&self) -> &[u8] {
+        self.x509.issuer().as_raw()
+    }
+
+    pub(super) fn is_version3(&self) -> bool {
+        self.x509.version() == X509Version::V3
+    }
+
+    /// Whether both certify the same key for the same names, so that a path with both has a loop.
+    pub(super) fn is_same_entity(&self, other: &Self) -> bool {
+        self.subject() == other.subject()
+            && self.x509.public_key().raw == other.x509.public_key().raw
+            && self.names == other.names
+    }
+
+    /// Whether the extended key usage permits this role. An absent or empty one permits all.
+    pub(super) fn allows(&self, usage: Usage) -> bool {
+        let Some(listed) = &self.extended_key_usage else {
+            return true;
+        };
+        listed.any
+            || match usage {
+                Usage::Client => listed.client_auth,
+                Usage::Server => listed.server_auth,
+            }
+    }
+
+    fn check_fields(&self) -> Result<(), String> {
+        let x509 = &self.x509;
+        let names = [x509.subject(), x509.issuer()];
+        let mut attributes = names.into_iter().flat_map(X509Name::iter_attributes);
+        let problem = match x509.raw_serial() {
+            [] | [0, 0..0x80, ..] => "malformed serial number",
+            [0x80..=0xff, ..] => "negative serial number",
+            _ if x509.version().0 > X509Version::V3.0 => "invalid version",
+            _ if x509.signature_algorithm != x509.signature => "two signature algorithms",
+            _ if attributes.any(|it| decode_string(it.attr_value()).is_none()) => {
+                "subject or issuer with a character that its string type forbids"
+            }
+            _ => return Ok(()),
+        };
+        Err(problem.to_owned())
+    }
+
+    fn read_extensions(&mut self) -> Result<(), String> {
+        if !self.is_version3() {
+            return Ok(());
+        }
+        let extensions = self.x509.extensions().to_vec();
+        let mut seen = BTreeSet::new();
+        for extension in &extensions {
+            let oid = extension.oid.to_id_string();
+            let is_handled = INTERPRETED.contains(&oid.as_str())
+                && self
+                    .read_extension(extension)
+                    .ok_or_else(|| format!("invalid extension {oid}"))?;
+            if extension.critical && !is_handled {
+                self.unhandled_critical = Some(extension.oid.clone());
+            }
+            if let Some(oid) = seen.replace(oid) {
+                return Err(format!("duplicate extension {oid}"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether the extension is understood well enough to be critical, or `None` if it is
+    /// invalid.
+    fn read_extension(&mut self, extension: &X509Extension<'a>) -> Option<bool> {
+        match extension.parsed_extension() {
+            ParsedExtension::BasicConstraints(basic) => {
+                self.is_ca = basic.ca;
+                self.path_length_max = basic.path_len_constraint;
+            }
+            ParsedExtension::KeyUsage(usage) => {
+                self.forbids_certificate_signing = usage.flags != 0 && !usage.key_cert_sign();
+            }
+            ParsedExtension::ExtendedKeyUsage(usage) => {
+                let is_empty = extension.value == [0x30, 0];
+                self.extended_key_usage = (!is_empty).then(|| usage.clone());
+            }
+            ParsedExtension::SubjectAlternativeName(alternatives) => {
+                self.names.clone_from(&alternatives.general_names);
+                let is_valid = self.names.iter().all(is_valid_name);
+                return is_valid.then(|| self.names.iter().any(constraints::is_supported));
+            }
+            ParsedExtension::NameConstraints(subtrees) => {
+                self.name_constraints = Some(subtrees.clone());
+                return constraints::validate(subtrees);
+            }
+            ParsedExtension::SubjectKeyIdentifier(_)
+            | ParsedExtension::AuthorityKeyIdentifier(_)
+            | ParsedExtension::AuthorityInfoAccess(_) => {
+                // RFC 5280 forbids marking these critical.
+                return (!extension.critical).then_some(true);
+            }
+            ParsedExtension::CRLDistributionPoints(_) => {}
+            other => self.policies.read(other)?,
+        }
+        Some(true)
+    }
+}
+
+impl fmt::Display for Certificate<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "certificate {:?}", common_name(self.x509.subject()))
+    }
+}
+
+fn is_valid_name(name: &GeneralName<'_>) -> bool {
+    match name {
+        GeneralName::DNSName(text) | GeneralName::RFC822Name(text) => text.is_ascii(),
+        GeneralName::URI(uri) => {
+            uri.is_ascii() && constraints::is_valid_domain(constraints::uri_host(uri))
+        }
+        GeneralName::IPAddress(bytes) => matches!(bytes.len(), 4 | 16),
+        // An email address, DNS name or URI that is not even UTF-8.
+        GeneralName::Invalid(tag, _) => !matches!(tag.0, 1 | 2 | 6),
+        _ => true,
+    }
+}
+
+/// The last common name, as in Go; empty if there is none.
+pub(in crate::tls) fn common_name(name: &X509Name<'_>) -> String {
+    let last = name.iter_common_name().last();
+    last.and_then(|it| decode_string(it.attr_value()))
+        .unwrap_or_default()
+}
+
+/// The text of a name attribute, if its string type is supported and permits its characters.
+fn decode_string(value: &Any<'_>) -> Option<String> {
+    let bytes = value.data;
+    let latin1 = || bytes.iter().copied().map(char::from).collect();
+    match value.tag() {
+        Tag::Utf8String => String::from_utf8(bytes.to_vec()).ok(),
+        Tag::T61String => Some(latin1()),
+        Tag::Ia5String => bytes.is_ascii().then(latin1),
+        Tag::NumericString => {
+            let is_numeric = |byte: &u8| byte.is_ascii_digit() || *byte == b' ';
+            bytes.iter().all(is_numeric).then(latin1)
+        }
+        Tag::PrintableString => {
+            // The standard has neither `*` nor `&`, but CAs use them.
+            let is_printable =
+                |byte: &u8| byte.is_ascii_alphanumeric() || b" '()+,-./:=?*&".contains(byte);
+            bytes.iter().all(is_printable).then(latin1)
+        }
+        Tag::BmpString => {
+            let (units, []) = bytes.strip_suffix(&[0, 0]).unwrap_or(bytes).as_chunks() else {
+                return None;
+            };
+            let decode = |unit: &[u8; 2]| char::from_u32(u16::from_be_bytes(*unit).into());
+            units.iter().map(decode).collect()
+        }
+        _ => None,
+    }
+}

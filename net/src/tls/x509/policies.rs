@@ -1,0 +1,111 @@
+//! Certificate policy validation (RFC 5280, section 6.1).
+//!
+//! etcd accepts any policy, so a path fails only if a CA requires an explicit policy and none is
+//! valid for the whole path. That needs only the last level of the RFC's policy tree: a set.
+
+use std::collections::BTreeSet;
+
+use tokio_rustls::rustls::CertificateError;
+use x509_parser::extensions::ParsedExtension;
+
+use super::{Certificate, invalid};
+
+const ANY_POLICY: &str = "2.5.29.32.0";
+
+/// The policy extensions of one certificate. Policies are dotted OIDs.
+#[derive(Default)]
+pub(super) struct Policies {
+    asserted: BTreeSet<String>,
+    /// Pairs of the issuer's policy and its equivalent below this certificate.
+    mappings: Vec<(String, String)>,
+    /// These three count the certificates after which the restriction starts to apply.
+    require_explicit_after: Option<u32>,
+    inhibit_mapping_after: Option<u32>,
+    inhibit_any_after: Option<u32>,
+}
+
+impl Policies {
+    /// Records an extension. Returns `None` unless it is a well-formed policy extension.
+    pub(super) fn read(&mut self, extension: &ParsedExtension<'_>) -> Option<()> {
+        match extension {
+            ParsedExtension::CertificatePolicies(policies) => {
+                let oids = policies.iter().map(|it| it.policy_id.to_id_string());
+                self.asserted = oids.collect();
+                return (self.asserted.len() == policies.len()).then_some(());
+            }
+            ParsedExtension::PolicyMappings(list) => {
+                let pairs = list.mappings.iter().map(|it| {
+                    let (from, to) = (&it.issuer_domain_policy, &it.subject_domain_policy);
+                    (from.to_id_string(), to.to_id_string())
+                });
+                self.mappings = pairs.collect();
+            }
+            ParsedExtension::PolicyConstraints(constraints) => {
+                self.require_explicit_after = constraints.require_explicit_policy;
+                self.inhibit_mapping_after = constraints.inhibit_policy_mapping;
+            }
+            ParsedExtension::InhibitAnyPolicy(it) => self.inhibit_any_after = Some(it.skip_certs),
+            _ => return None,
+        }
+        Some(())
+    }
+
+    /// The policies that stay valid with this certificate, of those that are `valid` above it.
+    fn narrow<'a>(&'a self, valid: &BTreeSet<&'a str>, allows_any: bool) -> BTreeSet<&'a str> {
+        let asserted = self.asserted.iter().map(String::as_str);
+        let mut narrowed: BTreeSet<_> = asserted
+            .filter(|it| *it != ANY_POLICY && (valid.contains(it) || valid.contains(ANY_POLICY)))
+            .collect();
+        if allows_any && self.asserted.contains(ANY_POLICY) {
+            narrowed.extend(valid);
+        }
+        narrowed
+    }
+
+    /// Replaces each mapped policy with its equivalents, or drops it if mapping is inhibited.
+    fn map<'a>(&'a self, valid: &BTreeSet<&'a str>, allows_mapping: bool) -> BTreeSet<&'a str> {
+        let mut mapped = valid.clone();
+        for (from, _) in &self.mappings {
+            mapped.remove(from.as_str());
+        }
+        for (from, to) in self.mappings.iter().filter(|_| allows_mapping) {
+            if valid.contains(from.as_str()) || valid.contains(ANY_POLICY) {
+                mapped.insert(to);
+            }
+        }
+        mapped
+    }
+}
+
+/// Checks `path`, which leads from the leaf to the root. The root's own policies do not count.
+pub(super) fn check(path: &[&Certificate<'_>]) -> Result<(), CertificateError> {
+    let [leaf, intermediates @ .., _root] = path else {
+        return Ok(());
+    };
+    let mut valid = BTreeSet::from([ANY_POLICY]);
+    let [mut explicit_after, mut mappings_left, mut any_left] = [u32::MAX; 3];
+    for ca in intermediates.iter().rev() {
+        let policies = &ca.policies;
+        let mut mappings = policies.mappings.iter();
+        if mappings.any(|(from, to)| from == ANY_POLICY || to == ANY_POLICY) {
+            return Err(invalid(format!("invalid policies: {ca} maps anyPolicy")));
+        }
+        let is_self_issued = ca.subject() == ca.issuer();
+        valid = policies.narrow(&valid, any_left > 0 || is_self_issued);
+        valid = policies.map(&valid, mappings_left > 0);
+        let count_down = |left: u32, limit: Option<u32>| {
+            let left = left.saturating_sub(u32::from(!is_self_issued));
+            left.min(limit.unwrap_or(u32::MAX))
+        };
+        explicit_after = count_down(explicit_after, policies.require_explicit_after);
+        mappings_left = count_down(mappings_left, policies.inhibit_mapping_after);
+        any_left = count_down(any_left, policies.inhibit_any_after);
+    }
+    let is_required = explicit_after <= 1 || leaf.policies.require_explicit_after == Some(0);
+    if is_required && leaf.policies.narrow(&valid, any_left > 0).is_empty() {
+        return Err(invalid(format!(
+            "invalid policies: the chain requires an explicit policy, and {leaf} has no valid one"
+        )));
+    }
+    Ok(())
+}
