@@ -178,8 +178,9 @@ impl GlobalFlags {
 
     fn endpoint_texts(&self) -> Vec<String> {
         let texts = self.endpoints.iter().flat_map(|text| text.split(','));
+        // etcdctl reads the list as CSV, so quotes that no shell has removed do no harm.
         texts
-            .map(|text| text.trim().to_string())
+            .map(|text| text.trim().trim_matches('"').trim().to_string())
             .filter(|text| !text.is_empty())
             .collect()
     }

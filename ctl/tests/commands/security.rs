@@ -54,6 +54,19 @@ fn authority() -> Authority {
 }
 
 #[test]
+fn endpoints_may_be_quoted_and_have_a_path_or_no_host() {
+    let port = server::start().0.port();
+    for endpoint in [
+        format!("\"127.0.0.1:{port}\""),
+        format!("HTTP://127.0.0.1:{port}/v3"),
+        format!(":{port}"),
+    ] {
+        let output = run_at(&endpoint, &["put", "a", "2"], b"", &[]);
+        assert_eq!(output, "OK\nexit 0\n", "{endpoint}");
+    }
+}
+
+#[test]
 fn servers_and_clients_recognise_each_other() {
     let authority = authority();
     let address = serve(&authority, true);

@@ -11,7 +11,8 @@ use http::uri::InvalidUri;
 use hyper_util::rt::TokioIo;
 use tonic::transport::Channel;
 
-use super::security::{Refusal, Security, Wish};
+use super::security::{Carrier, Refusal, Security, Wish};
+use super::target::{self, Target};
 use crate::rt::{Executor, Stream, TcpStream};
 
 /// A connection is not tested more often, whatever is asked for. etcd's members take a client that tests every other
@@ -29,14 +30,6 @@ pub struct Endpoint {
     text: String,
     target: Target,
     wish: Wish,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum Target {
-    /// `host:port`.
-    Tcp(String),
-    /// A socket's path.
-    Unix(String),
 }
 
 /// Why an endpoint is not one, or cannot be reached.
@@ -76,38 +69,10 @@ impl FromStr for Endpoint {
     type Err = EndpointError;
 
     fn from_str(text: &str) -> Result<Self, EndpointError> {
-        let malformed = |expected| EndpointError::Malformed {
+        let (target, wish) = target::parse(text).map_err(|expected| EndpointError::Malformed {
             text: text.to_string(),
             expected,
-        };
-        let (scheme, rest) = match text.split_once("://") {
-            Some((scheme, rest)) => (Some(scheme), rest),
-            None => match text.split_once(':') {
-                Some((scheme @ ("unix" | "unixs"), path)) => (Some(scheme), path),
-                _ => (None, text),
-            },
-        };
-        let wish = match scheme {
-            None => Wish::Any,
-            Some("http" | "unix") => Wish::Plain,
-            Some("https" | "unixs") => Wish::Secure,
-            Some(_) => return Err(malformed("expected the scheme http, https, unix or unixs")),
-        };
-        let target = match scheme {
-            Some("unix" | "unixs") => Target::Unix(rest.to_owned()),
-            _ => {
-                let address = rest.trim_end_matches('/');
-                let port = address
-                    .rsplit_once(':')
-                    .and_then(|(_, port)| port.parse::<u16>().ok());
-                if port.is_none() {
-                    return Err(malformed(
-                        "expected host:port, http://host:port, https://host:port or unix:///path",
-                    ));
-                }
-                Target::Tcp(address.to_string())
-            }
-        };
+        })?;
         Ok(Self {
             text: text.to_string(),
             target,
@@ -165,9 +130,8 @@ impl Endpoint {
             let noted = first.take().unwrap_or_default();
             async move {
                 let opened = async {
-                    let stream = target.open().await?;
-                    let carrier = security.secure(wish, target.host(), stream, noted).await?;
-                    Ok::<_, io::Error>(TokioIo::new(carrier))
+                    let secure = |stream| security.secure(wish, target.host(), stream, noted);
+                    target.open_secured(wish, secure).await.map(TokioIo::new)
                 };
                 let opened = tokio::time::timeout(timeout, opened).await;
                 opened.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
@@ -186,9 +150,9 @@ impl Endpoint {
         security: &Security,
     ) -> Result<bytes::Bytes, EndpointError> {
         let read = async {
-            let stream = self.target.open().await?;
             let host = self.target.host();
-            let carrier = security.secure_for_page(self.wish, host, stream).await?;
+            let secure = |stream| security.secure_for_page(self.wish, host, stream);
+            let carrier = self.target.open_secured(self.wish, secure).await?;
             crate::page::read(carrier, self.target.place(), path).await
         };
         let read = read.await.map_err(|error| root_cause(&*error));
@@ -211,16 +175,43 @@ impl Endpoint {
 }
 
 impl Target {
+    /// Opens a connection and passes it to `secure`, which performs the TLS handshake if any.
+    async fn open_secured<F: Future<Output = io::Result<Carrier>>>(
+        &self,
+        wish: Wish,
+        secure: impl FnOnce(Stream) -> F,
+    ) -> io::Result<Carrier> {
+        match secure(self.open().await?).await {
+            Err(error)
+                if wish == Wish::IfSupported && error.kind() == io::ErrorKind::Unsupported =>
+            {
+                Ok(Box::pin(self.open().await?))
+            }
+            secured => secured,
+        }
+    }
+
     /// The one place that opens a client's connection.
     async fn open(&self) -> io::Result<Stream> {
         match self {
             Self::Tcp(address) => {
+                // The resolver knows zones such as `fe80::1%eth0` only without the brackets.
+                let address = match address.contains('%') {
+                    true => address.replace(['[', ']'], ""),
+                    false => address.clone(),
+                };
                 let stream = TcpStream::connect(address.as_str()).await?;
                 stream.set_nodelay(true)?;
                 Ok(stream.into())
             }
             #[cfg(not(madsim))]
-            Self::Unix(path) => Ok(Stream::Unix(tokio::net::UnixStream::connect(path).await?)),
+            Self::Unix(path) => {
+                let path = match path.strip_prefix('@') {
+                    Some(name) => format!("\0{name}"),
+                    None => path.clone(),
+                };
+                Ok(Stream::Unix(tokio::net::UnixStream::connect(path).await?))
+            }
             #[cfg(madsim)]
             Self::Unix(_) => Err(io::ErrorKind::Unsupported.into()),
         }
@@ -271,6 +262,16 @@ mod tests {
         ] {
             assert_eq!(text.parse::<Endpoint>().expect(text).to_string(), text);
         }
+    }
+
+    #[cfg(all(target_os = "linux", not(madsim)))]
+    #[tokio::test]
+    async fn an_at_sign_names_an_abstract_socket() {
+        let unique = tempfile::tempdir().unwrap();
+        let name = unique.path().display();
+        let _listener = tokio::net::UnixListener::bind(format!("\0{name}")).unwrap();
+        let endpoint: Endpoint = format!("unix:@{name}").parse().unwrap();
+        endpoint.target.open().await.expect("it connects");
     }
 
     #[test]

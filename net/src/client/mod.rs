@@ -19,6 +19,7 @@ mod heard;
 mod login;
 mod members;
 mod security;
+mod target;
 mod watch;
 
 use std::sync::RwLock;

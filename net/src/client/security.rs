@@ -2,7 +2,8 @@
 //!
 //! ```text
 //!   https://, unixs://    TLS, with the system's authorities unless settings are given
-//!   http://, unix://      plain text, whatever is given
+//!   http://               plain text, whatever is given
+//!   unix://               TLS if settings are given, unless the socket does not speak TLS
 //!   host:port             TLS if settings are given
 //! ```
 
@@ -29,6 +30,9 @@ pub(super) enum Wish {
     Plain,
     /// As settings say.
     Any,
+    /// As [`Wish::Any`], but plaintext if the server does not speak TLS. This is for Unix sockets
+    /// only, where no network attacker can force the downgrade.
+    IfSupported,
 }
 
 /// What carries the bytes of a connection.
@@ -89,7 +93,7 @@ mod real {
             match wish {
                 Wish::Secure => true,
                 Wish::Plain => false,
-                Wish::Any => self.given.is_some(),
+                Wish::Any | Wish::IfSupported => self.given.is_some(),
             }
         }
 
@@ -106,7 +110,7 @@ mod real {
             }
             match self.client()?.connect(host, stream).await {
                 Ok(stream) => Ok(Box::pin(Heard::new(stream, refusal))),
-                Err(error) => Err(io::Error::new(error.kind(), tls::reason(&error))),
+                Err(error) => Err(handshake_error(&error)),
             }
         }
 
@@ -123,7 +127,7 @@ mod real {
             let client = self.client()?.offering(&[HTTP1]);
             match client.connect(host, stream).await {
                 Ok(stream) => Ok(Box::pin(stream)),
-                Err(error) => Err(io::Error::new(error.kind(), tls::reason(&error))),
+                Err(error) => Err(handshake_error(&error)),
             }
         }
 
@@ -134,6 +138,15 @@ mod real {
             let tls = ClientTls::new(&TlsInfo::default()).map_err(io::Error::other)?;
             Ok(self.without.get_or_init(|| tls.offering(&[HTTP2])).clone())
         }
+    }
+
+    /// Has Go's message, and the kind `Unsupported` if the server does not speak TLS.
+    fn handshake_error(error: &io::Error) -> io::Error {
+        let kind = match tls::is_not_tls(error) {
+            true => io::ErrorKind::Unsupported,
+            false => error.kind(),
+        };
+        io::Error::new(kind, tls::reason(error))
     }
 
     impl fmt::Debug for Security {

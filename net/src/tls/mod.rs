@@ -38,4 +38,5 @@ pub use self::client::ClientTls;
 pub use self::info::{TlsError, TlsInfo, TlsVersion};
 pub use self::server::{Accepted, HANDSHAKE_TIMEOUT, ServerTls};
 pub use self::validity::Validity;
+pub(crate) use self::words::is_not_tls;
 pub use self::words::{is_alert, reason};

@@ -18,6 +18,14 @@ pub fn is_alert(error: &io::Error) -> bool {
     matches!(behind(error), Some(Error::AlertReceived(_)))
 }
 
+/// Whether a handshake failed the way it does against a plaintext server, which responds with
+/// something else or closes the connection.
+pub(crate) fn is_not_tls(error: &io::Error) -> bool {
+    use io::ErrorKind::{ConnectionReset, UnexpectedEof};
+    matches!(behind(error), Some(Error::InvalidMessage(_)))
+        || matches!(error.kind(), ConnectionReset | UnexpectedEof)
+}
+
 fn behind(error: &io::Error) -> Option<&Error> {
     error.get_ref()?.downcast_ref()
 }

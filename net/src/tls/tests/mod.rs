@@ -5,6 +5,7 @@ mod go;
 mod own;
 mod purpose;
 mod settings;
+mod sockets;
 mod who;
 
 use std::io;

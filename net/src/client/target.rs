@@ -1,0 +1,149 @@
+//! Parses an endpoint into the address to dial.
+//!
+//! etcd's client passes endpoints through Go's `url.Parse` and `net.Dial`, so it accepts their
+//! spellings: any case in the scheme, a path or user in a URL, an empty host, a service name as
+//! the port, and `@` for an abstract Unix socket.
+
+use super::security::Wish;
+
+const EXPECTED_ADDRESS: &str =
+    "expected host:port, http://host:port, https://host:port or unix:///path";
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Target {
+    /// `host:port` with a numeric port, and brackets only around an IPv6 address.
+    Tcp(String),
+    /// A socket's path, or `@` and a name in the abstract namespace.
+    Unix(String),
+}
+
+/// Returns the address and whether to use TLS, or what was expected instead.
+pub(super) fn parse(text: &str) -> Result<(Target, Wish), &'static str> {
+    let (scheme, rest) = text.split_once(':').unwrap_or_default();
+    let after_slashes = rest.strip_prefix("//");
+    let path = after_slashes.unwrap_or(rest);
+    match (scheme.to_ascii_lowercase().as_str(), after_slashes) {
+        ("unix", _) => Ok((socket(path), Wish::IfSupported)),
+        ("unixs", _) => Ok((socket(path), Wish::Secure)),
+        ("http", Some(url)) => Ok((address(&authority(url))?, Wish::Plain)),
+        ("https", Some(url)) => Ok((address(&authority(url))?, Wish::Secure)),
+        (_, Some(_)) => Err("expected the scheme http, https, unix or unixs"),
+        (_, None) => Ok((address(text.trim_end_matches('/'))?, Wish::Any)),
+    }
+}
+
+/// Only an absolute path is read as part of a URL.
+fn socket(path: &str) -> Target {
+    Target::Unix(match path.starts_with('/') {
+        true => unescape(path.split(['?', '#']).next().unwrap_or_default()),
+        false => path.to_owned(),
+    })
+}
+
+/// The `host:port` of a URL whose scheme was removed.
+fn authority(url: &str) -> String {
+    let authority = url.split(['/', '?', '#']).next().unwrap_or_default();
+    unescape(authority.rsplit('@').next().unwrap_or_default())
+}
+
+fn address(text: &str) -> Result<Target, &'static str> {
+    let (host, port) = text.rsplit_once(':').ok_or(EXPECTED_ADDRESS)?;
+    let port = port.parse().ok().or_else(|| service_port(port));
+    let port: u16 = port.ok_or(EXPECTED_ADDRESS)?;
+    let bare = host.strip_prefix('[').and_then(|it| it.strip_suffix(']'));
+    Ok(Target::Tcp(match bare.unwrap_or(host) {
+        "" => format!("localhost:{port}"),
+        name if !name.contains(':') => format!("{name}:{port}"),
+        _ => format!("{host}:{port}"),
+    }))
+}
+
+/// Looks up a name such as `etcd-client` in `/etc/services`.
+#[cfg(not(madsim))]
+fn service_port(name: &str) -> Option<u16> {
+    // The C library would also parse numbers, and wrap those that are too large.
+    if !name.starts_with(|first: char| first.is_ascii_alphabetic()) {
+        return None;
+    }
+    let mut found = dns_lookup::getaddrinfo(None, Some(name), None).ok()?;
+    Some(found.next()?.ok()?.sockaddr.port())
+}
+
+#[cfg(madsim)]
+fn service_port(_: &str) -> Option<u16> {
+    None
+}
+
+/// Decodes the `%XX` escapes of a URL. Text with an invalid escape is taken literally.
+fn unescape(text: &str) -> String {
+    let decode = || {
+        let mut parts = text.split('%');
+        let mut bytes = Vec::from(parts.next()?);
+        for part in parts {
+            let (digits, rest) = part.split_at_checked(2)?;
+            bytes.push(u8::from_str_radix(digits, 16).ok()?);
+            bytes.extend(rest.bytes());
+        }
+        String::from_utf8(bytes).ok()
+    };
+    decode().unwrap_or_else(|| text.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// etcdctl 3.7.4 reaches a server with each of these.
+    #[test]
+    fn every_spelling_of_a_tcp_address_is_accepted() {
+        for (text, address, wish) in [
+            (":2379", "localhost:2379", Wish::Any),
+            ("[]:2379", "localhost:2379", Wish::Any),
+            ("[127.0.0.1]:2379", "127.0.0.1:2379", Wish::Any),
+            ("[a]:+02379", "a:2379", Wish::Any),
+            ("[::1]:2379", "[::1]:2379", Wish::Any),
+            ("http:2379", "http:2379", Wish::Any),
+            ("http://:2379", "localhost:2379", Wish::Plain),
+            ("HTTP://a:2379/v3/x:1", "a:2379", Wish::Plain),
+            ("http://a:2379?b=c@d", "a:2379", Wish::Plain),
+            ("http://a:2379#b", "a:2379", Wish::Plain),
+            ("Https://user:p@ss@a:2379/", "a:2379", Wish::Secure),
+            ("http://[fe80::1%25lo]:1", "[fe80::1%lo]:1", Wish::Plain),
+        ] {
+            let expected = (Target::Tcp(address.to_owned()), wish);
+            assert_eq!(parse(text), Ok(expected), "{text}");
+        }
+    }
+
+    #[test]
+    fn every_spelling_of_a_socket_is_accepted() {
+        for (text, path) in [
+            ("unix:///a/s", "/a/s"),
+            ("UNIX:///a/s", "/a/s"),
+            ("unix:/a/s?x", "/a/s"),
+            ("unix:///a%20b/s", "/a b/s"),
+            ("unix:///100%/s", "/100%/s"),
+            ("unix:s%20", "s%20"),
+            ("unix://localhost:1", "localhost:1"),
+            ("unix://@s", "@s"),
+        ] {
+            let expected = (Target::Unix(path.to_owned()), Wish::IfSupported);
+            assert_eq!(parse(text), Ok(expected), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_missing_or_invalid_port_is_rejected() {
+        for text in [
+            "",
+            "a",
+            "a:",
+            "a:65536",
+            "a:-1",
+            "a:no-such-service",
+            "http://a/b:1",
+        ] {
+            assert_eq!(parse(text), Err(EXPECTED_ADDRESS), "{text}");
+        }
+    }
+}
