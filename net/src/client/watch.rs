@@ -199,14 +199,8 @@ impl Watches<'_> {
             }
             numbers.push(number);
             watcher.is_over = response.canceled;
-            let last = response.events.last().and_then(|event| event.kv.as_ref());
-            let reached = match (last, response.header) {
-                (Some(kv), _) => kv.mod_revision,
-                (None, Some(header)) => header.revision,
-                (None, None) => 0,
-            };
             let next = &mut watcher.request.start_revision;
-            *next = (*next).max(reached + 1);
+            *next = (*next).max(resume_revision(response));
         }
         (!numbers.is_empty()).then_some(numbers)
     }
@@ -219,6 +213,18 @@ impl Stream {
             request_union: Some(request),
         };
         let _ = self.requests.send(request).await;
+    }
+}
+
+/// The revision from which to watch again if the stream breaks after this response.
+fn resume_revision(response: &pb::WatchResponse) -> i64 {
+    let last = response.events.last().and_then(|event| event.kv.as_ref());
+    match last {
+        // The next fragment may hold more events of the same revision.
+        Some(kv) if response.fragment => kv.mod_revision,
+        // Not the header's revision: while a watch catches up, etcd's is ahead of the events.
+        Some(kv) => kv.mod_revision + 1,
+        None => response.header.map_or(0, |header| header.revision) + 1,
     }
 }
 
@@ -237,4 +243,29 @@ fn is_lost_connection(status: &Status) -> bool {
         Code::Unavailable | Code::Internal | Code::Unknown
     );
     is_lost && status.message() != NO_LEADER
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_proto::mvccpb::{Event, KeyValue};
+
+    use super::*;
+
+    #[test]
+    fn resuming_skips_no_event() {
+        let mut response = pb::WatchResponse::default();
+        response.header.get_or_insert_default().revision = 9;
+        assert_eq!(resume_revision(&response), 10);
+        let kv = KeyValue {
+            mod_revision: 5,
+            ..KeyValue::default()
+        };
+        response.events.push(Event {
+            kv: Some(kv),
+            ..Event::default()
+        });
+        assert_eq!(resume_revision(&response), 6);
+        response.fragment = true;
+        assert_eq!(resume_revision(&response), 5);
+    }
 }
