@@ -7,6 +7,7 @@
 
 mod codec;
 pub mod compression;
+pub mod deadline;
 pub mod messages;
 pub mod metadata;
 

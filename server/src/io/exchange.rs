@@ -1,6 +1,7 @@
 //! One stream of HTTP/2: the body of its request, and the way of its answer.
 //!
 //! A stream that its client resets, or whose connection ends, drops whatever was making its answer.
+//! So does a gRPC call whose deadline passes.
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
@@ -12,6 +13,7 @@ use h2::{Reason, RecvStream, SendStream};
 use http::header::{CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, TRANSFER_ENCODING, UPGRADE};
 use http::{HeaderMap, HeaderValue, Response};
 use http_body::{Body as _, Frame};
+use quorate_net::grpc::deadline::{self, Deadline};
 use tonic::Status;
 use tonic::body::Body;
 
@@ -55,13 +57,18 @@ impl http_body::Body for Received {
 /// Makes an answer and sends it. It is begun here, so that its future is in one place only.
 pub(super) async fn run<F: Future<Output = Reply>>(
     mut respond: SendResponse<Bytes>,
+    mut deadline: Deadline,
     answer: impl FnOnce() -> F,
 ) {
-    let reply = {
+    let exceeded = || Some(Reply::Whole(deadline::exceeded().into_http()));
+    let reply = if deadline.has_passed() {
+        exceeded()
+    } else {
         let mut answering = pin!(answer());
         poll_fn(|context| match answering.as_mut().poll(context) {
             Poll::Ready(reply) => Poll::Ready(Some(reply)),
-            Poll::Pending => respond.poll_reset(context).map(|_| None),
+            Poll::Pending if respond.poll_reset(context).is_ready() => Poll::Ready(None),
+            Poll::Pending => deadline.poll_passed(context).map(|()| exceeded()),
         })
         .await
     };
@@ -70,7 +77,7 @@ pub(super) async fn run<F: Future<Output = Reply>>(
         None => return,
         Some(Reply::Message(framed)) => send_message(&mut respond, framed),
         // In a box, so that the stream of a get has no room for it.
-        Some(Reply::Whole(response)) => Box::pin(send_whole(respond, response)).await,
+        Some(Reply::Whole(response)) => Box::pin(send_whole(respond, response, deadline)).await,
     };
 }
 
@@ -89,8 +96,10 @@ fn send_message(respond: &mut SendResponse<Bytes>, framed: Bytes) -> Result<(), 
 async fn send_whole(
     mut respond: SendResponse<Bytes>,
     response: Response<Body>,
+    mut deadline: Deadline,
 ) -> Result<(), h2::Error> {
-    let (mut head, mut body) = response.into_parts();
+    let (mut head, body) = response.into_parts();
+    let mut body = deadline.limit_body(body);
     // They belong to HTTP/1 (RFC 9113, section 8.2.2).
     for name in [CONNECTION, TRANSFER_ENCODING, UPGRADE] {
         head.headers.remove(name);
@@ -116,7 +125,7 @@ async fn send_whole(
         };
         has_ended = body.is_end_stream();
         if !data.is_empty() {
-            wait_for_room(&mut stream).await?;
+            wait_for_room(&mut stream, &mut deadline).await?;
         }
         stream.send_data(data, has_ended)?;
     }
@@ -140,10 +149,21 @@ async fn next_frame(
 }
 
 /// Until the client takes a byte. More is not asked for: other streams could not have it meanwhile.
-async fn wait_for_room(stream: &mut SendStream<Bytes>) -> Result<(), h2::Error> {
+async fn wait_for_room(
+    stream: &mut SendStream<Bytes>,
+    deadline: &mut Deadline,
+) -> Result<(), h2::Error> {
     stream.reserve_capacity(1);
     while stream.capacity() == 0 {
-        let room = poll_fn(|context| stream.poll_capacity(context)).await;
+        let room = poll_fn(|context| {
+            if deadline.poll_passed(context).is_ready() {
+                // Trailers would queue behind the data that the client does not read.
+                stream.send_reset(Reason::CANCEL);
+                return Poll::Ready(None);
+            }
+            stream.poll_capacity(context)
+        })
+        .await;
         room.ok_or(Reason::STREAM_CLOSED)??;
     }
     Ok(())

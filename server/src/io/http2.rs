@@ -15,6 +15,7 @@ use h2::server::{Builder, SendResponse};
 use h2::{Ping, PingPong, Reason, RecvStream};
 use http::Request;
 use http::header::{CONTENT_TYPE, DATE};
+use quorate_net::grpc::deadline::Deadline;
 use quorate_net::http2::{self, HeaderRoom};
 use tokio::sync::watch;
 use tokio::time::{sleep_until, timeout};
@@ -130,22 +131,30 @@ impl Router {
         let is_grpc = content.is_some_and(|it| it.as_bytes().starts_with(b"application/grpc"));
         if !self.room.admit(&mut request) {
             let refused = move || async move { Reply::Whole(http2::refuse_headers(is_grpc)) };
-            return self.run(respond, refused);
+            return self.run(respond, Deadline::default(), refused);
         }
         let services = Arc::clone(&self.services);
         if !is_grpc || !matches!(self.kind, Traffic::GrpcAndHttp | Traffic::Grpc) {
             let (kind, visitor) = (self.kind, self.visitor.clone());
-            return self.run(respond, move || page(kind, visitor, services, request));
+            let page = move || page(kind, visitor, services, request);
+            return self.run(respond, Deadline::default(), page);
         }
+        let deadline = match Deadline::of_call(request.headers()) {
+            Ok(deadline) => deadline,
+            Err(malformed) => {
+                let refused = move || async move { Reply::Whole(malformed.into_response()) };
+                return self.run(respond, Deadline::default(), refused);
+            }
+        };
         if let Some(user) = &self.visitor.user {
             let name = CertificateName(Arc::clone(user));
             request.extensions_mut().insert(name);
         }
         match Rpc::at(request.uri().path()) {
-            Some(Rpc::Range) => self.run(respond, || unary::range(services, request)),
-            Some(Rpc::Put) => self.run(respond, || unary::put(services, request)),
-            Some(Rpc::Txn) => self.run(respond, || unary::txn(services, request)),
-            _ => self.run(respond, move || {
+            Some(Rpc::Range) => self.run(respond, deadline, || unary::range(services, request)),
+            Some(Rpc::Put) => self.run(respond, deadline, || unary::put(services, request)),
+            Some(Rpc::Txn) => self.run(respond, deadline, || unary::txn(services, request)),
+            _ => self.run(respond, deadline, move || {
                 let answering = services.call(request.map(Body::new));
                 answering.map(|Ok(response)| Reply::Whole(response))
             }),
@@ -155,10 +164,11 @@ impl Router {
     fn run<F: Future<Output = Reply> + Send + 'static>(
         &self,
         respond: SendResponse<Bytes>,
+        deadline: Deadline,
         answer: impl FnOnce() -> F + Send + 'static,
     ) -> Part {
         let event_loop = self.services.event_loop().clone();
-        turn::in_turn(event_loop, exchange::run(respond, answer))
+        turn::in_turn(event_loop, exchange::run(respond, deadline, answer))
     }
 }
 

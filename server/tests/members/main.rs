@@ -10,6 +10,7 @@ mod clients;
 mod cluster;
 mod concurrency;
 mod corruption;
+mod deadlines;
 mod delays;
 mod discovery;
 mod downgrade;

@@ -17,6 +17,7 @@ mod spelling;
 pub(crate) mod websocket;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -24,6 +25,7 @@ use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::{Method, Request, Response, StatusCode, Uri};
 use http_body_util::Full;
 use prost_reflect::{DescriptorPool, MessageDescriptor};
+use quorate_net::grpc::deadline::{self, Deadline};
 use quorate_net::grpc::messages::{FRAME_HEADER_BYTES, descriptors, find_method, frame_header};
 use tonic::body::Body;
 use tonic::{Code, Status};
@@ -106,6 +108,10 @@ impl Gateway {
             return failure(&Status::unimplemented("Method Not Allowed"), false);
         }
         let (head, body) = request.into_parts();
+        let deadline = match deadline_of(&head.headers) {
+            Ok(deadline) => deadline,
+            Err(refused) => return failure(&refused, false),
+        };
         let requests = if transcoder.streams_requests {
             Requests::streaming(transcoder.request.clone(), body, body_bytes_max)
         } else {
@@ -118,7 +124,8 @@ impl Gateway {
         *call.method_mut() = Method::POST;
         *call.uri_mut() = transcoder.method.clone();
         *call.headers_mut() = metadata(&head.headers);
-        translate(transcoder, (services.0)(call).await).await
+        let response = deadline.limit_call(|| (services.0)(call)).await;
+        translate(transcoder, response).await
     }
 
     /// Whether a path takes more than one request.
@@ -152,6 +159,24 @@ impl Transcoder {
             streams_requests: descriptor.is_client_streaming(),
             streams_responses: descriptor.is_server_streaming(),
         }
+    }
+}
+
+/// The deadline in the `Grpc-Timeout` header. Unlike gRPC, grpc-gateway allows a sign and any
+/// number of digits, and treats zero as no timeout.
+fn deadline_of(headers: &HeaderMap) -> Result<Deadline, Status> {
+    let Some(value) = headers.get(deadline::HEADER).filter(|it| !it.is_empty()) else {
+        return Ok(Deadline::default());
+    };
+    let text = String::from_utf8_lossy(value.as_bytes());
+    let negated = text.strip_prefix('-');
+    match deadline::parse(negated.unwrap_or(&text)) {
+        None => Err(Status::invalid_argument(format!(
+            "invalid grpc-timeout: {text}"
+        ))),
+        Some(Duration::ZERO) => Ok(Deadline::default()),
+        Some(_) if negated.is_some() => Ok(Deadline::after(Duration::ZERO)),
+        Some(timeout) => Ok(Deadline::after(timeout)),
     }
 }
 

@@ -12,6 +12,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use quorate_net::grpc::compression;
+use quorate_net::grpc::deadline::{self, Deadline};
 use quorate_net::grpc::etcdserverpb::kv_server::KvServer;
 use quorate_net::grpc::etcdserverpb::lease_server::LeaseServer;
 use quorate_net::grpc::etcdserverpb::watch_server::WatchServer;
@@ -148,11 +149,18 @@ impl House {
             }
             return self.pages.answer(&request).await;
         }
-        let request = request.map(Body::new);
+        let deadline = match Deadline::of_call(request.headers()) {
+            Ok(deadline) => deadline,
+            Err(malformed) => return malformed.into_response(),
+        };
+        let call = |request| deadline.limit_call(|| self.call(request));
+        let mut request = request.map(Body::new);
+        // If it were forwarded, tonic's channel would enforce it too, and report another status.
+        request.headers_mut().remove(deadline::HEADER);
         let logging = self.logging.as_ref();
         match logging.and_then(|logging| logging.find_call(request.uri().path(), remote)) {
-            None => self.call(request).await,
-            Some(logged) => logged.response(self.call(logged.request(request)).await),
+            None => call(request).await,
+            Some(logged) => logged.response(call(logged.request(request)).await),
         }
     }
 

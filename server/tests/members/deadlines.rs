@@ -1,0 +1,164 @@
+//! The server ends calls at their `grpc-timeout`, also if the client keeps waiting.
+//!
+//! These tests speak HTTP directly, because tonic's client would enforce the timeout itself.
+
+use std::io::{Read as _, Write as _};
+use std::time::Duration;
+
+use bytes::Bytes;
+use h2::client::ResponseFuture;
+use prost::Message;
+use quorate_net::grpc::v3lockpb::lock_client::LockClient;
+use quorate_proto::etcdserverpb::watch_request::RequestUnion;
+use quorate_proto::{etcdserverpb as pb, v3lockpb};
+use tokio::net::TcpStream;
+
+use crate::support::{Member, Proxy};
+
+/// Only reached if a call is never ended.
+const GIVE_UP: Duration = Duration::from_secs(60);
+
+const PUT: &str = "/etcdserverpb.KV/Put";
+const WATCH: &str = "/etcdserverpb.Watch/Watch";
+
+/// Starts a gRPC call whose response may have `window` unread bytes.
+async fn start_call(
+    address: &str,
+    path: &str,
+    timeout: &str,
+    message: &impl Message,
+    window: u32,
+) -> ResponseFuture {
+    let socket = TcpStream::connect(address).await.unwrap();
+    let mut builder = h2::client::Builder::new();
+    let handshake = builder.initial_window_size(window).handshake(socket);
+    let (client, connection) = handshake.await.unwrap();
+    tokio::spawn(connection);
+    let request = http::Request::post(format!("http://{address}{path}"))
+        .header("content-type", "application/grpc")
+        .header("grpc-timeout", timeout);
+    let mut client = client.ready().await.unwrap();
+    let (response, mut body) = client
+        .send_request(request.body(()).unwrap(), false)
+        .unwrap();
+    let length = u32::try_from(message.encoded_len()).unwrap().to_be_bytes();
+    let framed = [&[0][..], &length, &message.encode_to_vec()].concat();
+    body.send_data(Bytes::from(framed), path != WATCH).unwrap();
+    response
+}
+
+/// The HTTP status and the gRPC status of a call.
+async fn call(address: &str, path: &str, timeout: &str, message: &impl Message) -> (u16, i32) {
+    let response = start_call(address, path, timeout, message, 1 << 16).await;
+    let finished = async {
+        let (head, mut body) = response.await.unwrap().into_parts();
+        let mut headers = head.headers;
+        if !headers.contains_key("grpc-status") {
+            while body.data().await.is_some() {}
+            headers = body.trailers().await.unwrap().expect("a status");
+        }
+        let code = headers["grpc-status"].to_str().unwrap().parse().unwrap();
+        (head.status.as_u16(), code)
+    };
+    let finished = tokio::time::timeout(GIVE_UP, finished).await;
+    finished.expect("the server ends the call")
+}
+
+/// The whole HTTP response of a JSON call.
+fn post(member: &Member, path: &str, timeout: &str, json: &str) -> String {
+    let mut stream = std::net::TcpStream::connect(member.client_address()).unwrap();
+    stream.set_read_timeout(Some(GIVE_UP)).unwrap();
+    let request = format!(
+        "POST /v3/{path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\
+         grpc-timeout: {timeout}\r\ncontent-length: {}\r\n\r\n{json}",
+        json.len()
+    );
+    stream.write_all(request.as_bytes()).unwrap();
+    let mut response = String::new();
+    let read = stream.read_to_string(&mut response);
+    read.expect("the server ends the call");
+    response
+}
+
+fn lock(lease: i64) -> v3lockpb::LockRequest {
+    let name = "l".into();
+    v3lockpb::LockRequest { name, lease }
+}
+
+fn put() -> pb::PutRequest {
+    pb::PutRequest {
+        key: "k".into(),
+        ..Default::default()
+    }
+}
+
+fn watch() -> pb::WatchRequest {
+    let create = pb::WatchCreateRequest {
+        key: "k".into(),
+        ..Default::default()
+    };
+    let request_union = Some(RequestUnion::CreateRequest(create));
+    pb::WatchRequest { request_union }
+}
+
+#[tokio::test]
+async fn waiting_calls_and_streams_end_at_their_deadline() {
+    let member = Member::alone();
+    let mut locks = LockClient::new(member.channel().await);
+    locks.lock(lock(0)).await.unwrap();
+    let flags = ["--endpoints", &member.client_address()];
+    let proxy = Proxy::start("grpc-proxy", &flags, "started gRPC proxy");
+    for address in [member.client_address(), proxy.address()] {
+        let locked = call(&address, "/v3lockpb.Lock/Lock", "50m", &lock(0)).await;
+        assert_eq!(locked, (200, 4));
+        assert_eq!(call(&address, WATCH, "50m", &watch()).await, (200, 4));
+    }
+
+    let exceeded = r#"{"code":4,"message":"context deadline exceeded"}"#;
+    let locked = post(&member, "lock/lock", "50m", r#"{"name":"bA=="}"#);
+    assert!(
+        locked.starts_with("HTTP/1.1 504") && locked.ends_with(exceeded),
+        "{locked}"
+    );
+    let watched = post(
+        &member,
+        "watch",
+        "50m",
+        r#"{"create_request":{"key":"aw=="}}"#,
+    );
+    assert!(
+        watched.contains(&format!(r#"{{"error":{exceeded}}}"#)),
+        "{watched}"
+    );
+}
+
+#[tokio::test]
+async fn a_stream_that_its_client_does_not_read_ends_at_its_deadline() {
+    let member = Member::alone();
+    let response = start_call(&member.client_address(), WATCH, "50m", &watch(), 0).await;
+    let ended = async { response.await?.into_body().data().await.transpose() };
+    let ended = tokio::time::timeout(GIVE_UP, ended).await;
+    // On a slow machine the deadline passes before there is anything to send.
+    match ended.expect("the server ends the call") {
+        Err(reset) => assert_eq!(reset.reason(), Some(h2::Reason::CANCEL)),
+        Ok(data) => assert_eq!(data, None),
+    }
+}
+
+#[tokio::test]
+async fn a_write_with_an_expired_or_malformed_timeout_is_not_applied() {
+    let member = Member::alone();
+    let address = member.client_address();
+    assert_eq!(call(&address, PUT, "0S", &put()).await, (200, 4));
+    assert_eq!(call(&address, PUT, "5s", &put()).await, (400, 13));
+    assert_eq!(call(&address, PUT, "99999999H", &put()).await, (200, 0));
+    for (timeout, expected) in [
+        ("-1S", "context deadline exceeded"),
+        ("5s", r#"{"code":3,"message":"invalid grpc-timeout: 5s"}"#),
+        ("0S", r#""revision":"3""#),
+        ("+123456789S", r#""revision":"4""#),
+    ] {
+        let response = post(&member, "kv/put", timeout, r#"{"key":"aw=="}"#);
+        assert!(response.contains(expected), "{timeout}: {response}");
+    }
+}
