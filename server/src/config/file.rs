@@ -4,14 +4,15 @@
 //! as its flag wants it, whether it is quoted or not: durations are whole numbers of nanoseconds or `10m`, lists are
 //! lists or have commas. A key without a value leaves the default; of a key given twice, the last one counts.
 
+mod yaml;
+
 use std::path::Path;
 
 use quorate_etcd_cli::go::duration;
 use quorate_etcd_cli::go::number::{parse_bool, parse_uint};
 use quorate_net::text::decode;
-use saphyr::{MarkedYaml, ScalarStyle, ScanError, YamlData, YamlLoader};
-use saphyr_parser::Parser;
 
+use self::yaml::{Data, Node};
 use super::ConfigError;
 use super::flags::{Flag, Kind, Section, find};
 use super::former::{Former, find_former};
@@ -164,29 +165,23 @@ pub(super) fn read(path: &str, notices: &mut Vec<Notice>) -> Result<Settings, Co
 }
 
 fn parse(text: &str, notices: &mut Vec<Notice>) -> Result<Settings, ConfigError> {
-    let misread = |error: &ScanError| {
+    let misread = |error: String| {
         let hint = line_with_hard_space(text);
         let hint = hint.map_or(String::new(), |line| {
             format!("; line {line} has a non-breaking space, which is none in YAML")
         });
-        format!("error converting YAML to JSON: yaml: {error}{hint}")
+        let tab = text.lines().position(|line| line.starts_with('\t'));
+        let tab = tab.map_or(String::new(), |index| {
+            format!("; line {} is indented with a tab, use spaces", index + 1)
+        });
+        format!("error converting YAML to JSON: yaml: {error}{hint}{tab}")
     };
-    let mut loader = YamlLoader::<MarkedYaml>::default();
-    // What a value is follows from its flag: `name: 1.10` is no number, and `"5"` may be one.
-    loader.early_parse(false);
-    // The last one counts, as in etcd.
-    loader.allow_duplicate_keys(true);
-    Parser::new_from_str(text)
-        .load(&mut loader, true)
-        .map_err(|error| misread(&error))?;
-    if let Some(error) = loader.error() {
-        return Err(misread(error).into());
-    }
     let mut settings = Settings::default();
-    match loader.into_documents().first() {
-        None => {}
-        Some(document) if is_null(document) => {}
-        Some(document) => add_group("", document, &mut settings, notices)?,
+    if let Some(document) = yaml::parse(text)
+        .map_err(misread)?
+        .filter(|it| !is_null(it))
+    {
+        add_group("", &document, &mut settings, notices)?;
     }
     Ok(settings)
 }
@@ -199,11 +194,11 @@ fn line_with_hard_space(text: &str) -> Option<usize> {
 
 fn add_group(
     group: &str,
-    node: &MarkedYaml<'_>,
+    node: &Node,
     settings: &mut Settings,
     notices: &mut Vec<Notice>,
 ) -> Result<(), ConfigError> {
-    let YamlData::Mapping(pairs) = &node.data else {
+    let Data::Mapping(pairs) = &node.data else {
         let place = if group.is_empty() {
             "configuration file"
         } else {
@@ -212,8 +207,8 @@ fn add_group(
         let reason = format!("invalid {place}: keys with values are expected");
         return Err(at(node, &reason));
     };
-    for (key_node, value) in pairs {
-        let Some(key) = scalar(key_node) else {
+    for (key_node, value) in pairs.iter() {
+        let Some(key) = key_node.text() else {
             return Err(at(key_node, "the keys of a configuration file are texts"));
         };
         // Go takes keys in any letter case.
@@ -226,10 +221,7 @@ fn add_group(
         let is_group = NESTED
             .iter()
             .any(|(name, _, _)| *name == path || name.starts_with(&format!("{path}.")));
-        if key == "<<" {
-            // Another mapping, taken in by its anchor.
-            add_group(group, value, settings, notices)?;
-        } else if is_group && !is_null(value) {
+        if is_group && !is_null(value) {
             add_group(&path, value, settings, notices)?;
         } else if is_null(value) {
             // The default stays.
@@ -251,8 +243,8 @@ fn unknown(path: String) -> Notice {
     Notice::warn("unknown key in the configuration file", vec![("key", path)])
 }
 
-fn at(node: &MarkedYaml<'_>, reason: &str) -> ConfigError {
-    ConfigError(format!("{reason} (line {})", node.span.start.line()))
+fn at(node: &Node, reason: &str) -> ConfigError {
+    ConfigError(format!("{reason} (line {})", node.line))
 }
 
 fn flag_of(group: &str, key: &str) -> Option<&'static Flag> {
@@ -274,14 +266,14 @@ fn flag_of(group: &str, key: &str) -> Option<&'static Flag> {
 fn add_former(
     path: &str,
     former: &'static Former,
-    node: &MarkedYaml<'_>,
+    node: &Node,
     settings: &mut Settings,
     notices: &mut Vec<Notice>,
 ) -> Result<(), ConfigError> {
     let value = match former.flag() {
         Some(flag) => read_value(path, flag, node).map_err(|reason| at(node, &reason))?,
         None => {
-            let text = scalar(node).unwrap_or_default();
+            let text = node.text().unwrap_or_default();
             let switch = old_bool(text).map(|on| on.to_string());
             let value = former.parse(switch.as_deref().unwrap_or(text));
             value
@@ -296,38 +288,26 @@ fn add_former(
     Ok(())
 }
 
-/// The text of a single value, as it was written.
-fn scalar<'a>(node: &'a MarkedYaml<'_>) -> Option<&'a str> {
-    match &node.data {
-        YamlData::Representation(text, _, _) => Some(text),
-        _ => None,
-    }
-}
-
-fn is_null(node: &MarkedYaml<'_>) -> bool {
-    match &node.data {
-        YamlData::Representation(text, ScalarStyle::Plain, _) => {
-            matches!(text.as_ref(), "" | "~" | "null" | "Null" | "NULL")
-        }
-        _ => false,
-    }
+fn is_null(node: &Node) -> bool {
+    matches!(node.data, Data::Null)
 }
 
 /// Reads a value of `flag`; none if the default stays.
-fn read_value(
-    path: &str,
-    flag: &'static Flag,
-    node: &MarkedYaml<'_>,
-) -> Result<Option<Value>, String> {
+fn read_value(path: &str, flag: &'static Flag, node: &Node) -> Result<Option<Value>, String> {
     let texts = match &node.data {
-        YamlData::Sequence(items) => items.iter().map(scalar).collect::<Option<Vec<_>>>(),
-        _ => scalar(node).map(|text| vec![text]),
+        Data::Sequence(items) => {
+            let items = items.iter().filter(|item| !is_null(item));
+            items.map(Node::text).collect::<Option<Vec<_>>>()
+        }
+        _ => node.text().map(|text| vec![text]),
     };
     let mismatch = |expected: &str| {
-        let found = scalar(node).map_or(String::new(), |text| format!(", not {text:?}"));
+        let found = node
+            .text()
+            .map_or(String::new(), |text| format!(", not {text:?}"));
         format!("configuration file: {path}: {expected} is expected{found}")
     };
-    let is_list = matches!(node.data, YamlData::Sequence(_));
+    let is_list = matches!(node.data, Data::Sequence(_));
     let takes_list = matches!(flag.kind, Kind::Set | Kind::List | Kind::Urls | Kind::Gates);
     let texts = match texts {
         Some(texts) if !is_list || takes_list => texts,
@@ -384,6 +364,11 @@ fn read_text(path: &str, flag: &'static Flag, text: &str) -> Result<Option<Value
 
 /// A whole number in any way in which YAML or Go write one. Helm writes large ones as `8.589934592e+09`.
 fn whole_number(text: &str) -> Option<i128> {
+    // YAML 1.1 allows underscores anywhere after the first character.
+    let text = match text.starts_with('_') {
+        true => text,
+        false => &text.replace('_', ""),
+    };
     let (sign, digits) = match text.strip_prefix('-') {
         Some(digits) => (-1, digits),
         None => (1, text.strip_prefix('+').unwrap_or(text)),
@@ -391,7 +376,7 @@ fn whole_number(text: &str) -> Option<i128> {
     if let Ok(number) = parse_uint(digits, 0) {
         return Some(sign * i128::from(number));
     }
-    if !digits.starts_with(|c: char| c.is_ascii_digit()) {
+    if !digits.starts_with(|c: char| c.is_ascii_digit() || c == '.') {
         return None;
     }
     let number = digits.parse::<f64>().ok()?;

@@ -124,6 +124,7 @@ fn values_of_the_wrong_kind_are_refused_with_key_and_line() {
         assert_eq!(error(text), want, "{text}");
     }
     assert!(error("name: a\n\tb").starts_with("error converting YAML to JSON: yaml: "));
+    assert!(error("a:\n\tb: c").ends_with("line 2 is indented with a tab, use spaces"));
     let copied = error("data-dir: d\nname:\u{a0}m1\n");
     assert!(
         copied.ends_with("line 2 has a non-breaking space, which is none in YAML"),
@@ -203,6 +204,87 @@ fn keys_may_be_repeated_and_in_capitals_and_come_from_an_anchor() {
         assert_eq!(config(text).unwrap().name, "m1", "{text}");
     }
     assert_eq!(config("name: a\nname:\n").unwrap().name, "default");
+}
+
+#[test]
+fn brackets_and_quotes_need_no_indentation() {
+    for text in [
+        "log-outputs: [\nstderr,\nstdout\n]\nname: m 1",
+        "log-outputs: [\n\t\"stderr\", # why\n\t'stdout',\n]\nname: m 1",
+        "log-outputs: [stderr,\nstdout]\nname: \"m\n1\"",
+        "log-outputs: [stderr, stdout\n]\nname: 'm\n1'",
+        "x:\n  y: &a {\nname: m 1,\nlog-outputs: [stderr, stdout]\n}\n<<: *a",
+    ] {
+        let config = config(text).expect(text);
+        assert_eq!(
+            (&*config.name, config.log.outputs.len()),
+            ("m 1", 2),
+            "{text}"
+        );
+    }
+}
+
+#[test]
+fn merges_tags_and_documents_are_read_as_by_etcd() {
+    for text in [
+        "a: &a {name: m1}\nb: &b {name: m2}\n<<: [*a, *b]",
+        "a: &a {name: m1}\nb: &b {data-dir: d}\n<<: *a\n<<: *b",
+        "name: m2\n<<: {name: m1}",
+        "a: &a m2\nb: &a m1\nname: *a",
+        "x: [\ny\n]\nname: |\n  m1",
+        "x: [\ny\n]\nname: >-\n  m1",
+        "name: !!str m1",
+        "name: !!binary bTE=",
+        "name: \"m1\"# why",
+        "%YAML 1.1\n---\nname: m1\n...\n",
+        "name: m1\n---\nname: [",
+    ] {
+        assert_eq!(config(text).expect(text).name, "m1", "{text}");
+    }
+    assert_eq!(config("<<: {name: a}\nname:").unwrap().name, "default");
+    assert_eq!(config("name: !!str null").unwrap().name, "null");
+    for number in ["1__000", "1_000.0", ".1e4"] {
+        let config = config(&format!("quota-backend-bytes: {number}"));
+        assert_eq!(config.expect(number).quota_bytes, 1000);
+    }
+}
+
+/// etcd rejects these.
+#[test]
+fn tabs_that_yaml_1_2_allows_are_accepted() {
+    for text in ["\t# why\nname: m1", "name: 'm1'\n\t\n"] {
+        assert_eq!(config(text).expect(text).name, "m1");
+    }
+}
+
+#[test]
+fn settings_after_a_misindented_first_line_are_not_dropped_silently() {
+    let error = error("  name: m1\ndata-dir: d\n");
+    assert!(error.contains("line 2: unexpected text"), "{error}");
+}
+
+#[test]
+fn recursive_and_deeply_nested_values_are_rejected() {
+    assert!(error("a: &a\n  <<: *a").contains("line 2: unknown anchor 'a'"));
+    let nested = format!("a: {}{}", "[".repeat(200), "]".repeat(200));
+    let aliased = format!("a: &a []\n{}", "a: &a [*a, *a]\n".repeat(200));
+    for text in [nested, aliased] {
+        assert!(error(&text).contains("nested more than"), "{text}");
+    }
+}
+
+#[test]
+fn truncated_text_and_stray_tags_are_errors() {
+    for text in ["a: \"\\", "a: [\n!b,"] {
+        assert!(error(text).starts_with("error converting YAML"), "{text}");
+    }
+}
+
+proptest::proptest! {
+    #[test]
+    fn no_text_makes_the_parser_panic(text in r#"[-a1é:,\[\]{}&*!|>'"%?#<\\. \t\r\n]{0,24}"#) {
+        let _ = parse(&text, &mut Vec::new());
+    }
 }
 
 /// The file of rke2 has these.

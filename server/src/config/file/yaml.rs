@@ -1,0 +1,251 @@
+//! Parses YAML into a tree whose aliases, merge keys and duplicate keys are resolved as in etcd.
+//!
+//! A file is read as YAML 1.2 if possible. etcd's parser is a port of libyaml, which accepts more,
+//! such as unindented lines inside brackets and quotes. So a port of libyaml reads the other files.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use libyaml_safer as libyaml;
+use saphyr_parser as saphyr;
+
+/// Bounds the recursion of whoever walks or drops the tree. etcd's settings nest four deep.
+const DEPTH_MAX: usize = 100;
+
+const NULL_TAG: &str = "tag:yaml.org,2002:null";
+const BINARY_TAG: &str = "tag:yaml.org,2002:binary";
+
+/// A value, and the line on which it starts. Aliases share their target's data.
+#[derive(Clone, Debug)]
+pub(super) struct Node {
+    pub(super) line: usize,
+    pub(super) data: Data,
+    depth: usize,
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum Data {
+    Null,
+    /// The text as written. The flag decides its type: `name: 1.10` is not a number.
+    Scalar(Rc<str>),
+    Sequence(Rc<[Node]>),
+    /// Pairs with distinct keys.
+    Mapping(Rc<[(Node, Node)]>),
+}
+
+impl Node {
+    /// The text of a scalar.
+    pub(super) fn text(&self) -> Option<&str> {
+        match &self.data {
+            Data::Scalar(text) => Some(text),
+            _ => None,
+        }
+    }
+}
+
+/// The first document, or `None` if there is none. Later documents are ignored.
+pub(super) fn parse(text: &str) -> Result<Option<Node>, String> {
+    match parse_strict(text) {
+        Err(_) if !has_tag_before_comma(text) => parse_libyaml(text),
+        parsed => parsed,
+    }
+}
+
+/// libyaml-safer panics on text such as `[!tag, a]`.
+fn has_tag_before_comma(text: &str) -> bool {
+    text.match_indices('!').any(|(at, _)| {
+        let word = text[at..].split_whitespace().next().unwrap_or_default();
+        word.contains(',') && !text[..at].ends_with(char::is_alphanumeric)
+    })
+}
+
+fn parse_libyaml(text: &str) -> Result<Option<Node>, String> {
+    use libyaml::EventData as Event;
+    // libyaml-safer panics if the text ends in the middle of a block scalar's line.
+    let terminated = format!("{text}\n");
+    let mut parser = libyaml::Parser::new();
+    parser.set_input(terminated.as_bytes());
+    let mut tree = Builder::default();
+    loop {
+        let event = parser.parse().map_err(|error| match error.problem_mark() {
+            Some(mark) => format!("line {}: {}", mark.line + 1, error.problem()),
+            None => error.to_string(),
+        })?;
+        tree.line = event.start_mark.line as usize + 1;
+        match event.data {
+            Event::Scalar {
+                anchor,
+                tag,
+                value,
+                style,
+                ..
+            } => {
+                let is_plain = style == libyaml::ScalarStyle::Plain;
+                // Such a block scalar must not keep the line break that was added.
+                let is_last = event.end_mark.index > text.len() as u64;
+                let is_cut = is_last && !text.trim_end_matches(' ').ends_with(['\n', '\r']);
+                let value = value
+                    .strip_suffix('\n')
+                    .filter(|_| is_cut)
+                    .unwrap_or(&value);
+                tree.scalar(value, is_plain, tag.as_deref(), anchor)
+            }
+            Event::Alias { anchor } => tree.alias(&anchor),
+            Event::SequenceStart { anchor, .. } | Event::MappingStart { anchor, .. } => {
+                tree.open(anchor)
+            }
+            Event::SequenceEnd => tree.close(false),
+            Event::MappingEnd => tree.close(true),
+            Event::StreamStart { .. } | Event::DocumentStart { .. } => Ok(()),
+            // etcd silently drops every setting from here on, which may include those for TLS.
+            Event::DocumentEnd { implicit: true } if parser.parse().is_err() => Err(
+                "unexpected text after the settings; indent all top-level keys alike".to_owned(),
+            ),
+            Event::DocumentEnd { .. } | Event::StreamEnd => return Ok(tree.root),
+        }
+        .map_err(|problem| format!("line {}: {problem}", tree.line))?;
+    }
+}
+
+fn parse_strict(text: &str) -> Result<Option<Node>, String> {
+    use saphyr::Event;
+    // This parser numbers anchors, and 0 is none.
+    let name = |id: usize| (id != 0).then(|| id.to_string());
+    let mut tree = Builder::default();
+    for event in saphyr::Parser::new_from_str(text) {
+        let (event, span) = event.map_err(|error| error.to_string())?;
+        tree.line = span.start.line();
+        match event {
+            Event::Scalar(value, style, id, tag) => {
+                let is_plain = style == saphyr::ScalarStyle::Plain;
+                let tag = tag.map(|tag| format!("{}{}", tag.handle, tag.suffix));
+                tree.scalar(&value, is_plain, tag.as_deref(), name(id))?;
+            }
+            Event::Alias(id) => tree.alias(&id.to_string())?,
+            Event::SequenceStart(id, _) | Event::MappingStart(id, _) => tree.open(name(id))?,
+            Event::SequenceEnd => tree.close(false)?,
+            Event::MappingEnd => tree.close(true)?,
+            Event::Nothing | Event::StreamStart | Event::DocumentStart(_) => {}
+            Event::DocumentEnd | Event::StreamEnd => {}
+        }
+    }
+    Ok(tree.root)
+}
+
+/// Builds the tree from a parser's events.
+#[derive(Default)]
+struct Builder {
+    /// The line of the current event.
+    line: usize,
+    open: Vec<Collection>,
+    anchors: BTreeMap<String, Node>,
+    root: Option<Node>,
+}
+
+/// A sequence or mapping whose end has not been reached. Keys and values alternate.
+struct Collection {
+    line: usize,
+    anchor: Option<String>,
+    items: Vec<Node>,
+}
+
+impl Builder {
+    fn scalar(
+        &mut self,
+        text: &str,
+        is_plain: bool,
+        tag: Option<&str>,
+        anchor: Option<String>,
+    ) -> Result<(), String> {
+        let data = match (tag, text) {
+            (Some(NULL_TAG), _) => Data::Null,
+            (None, "" | "~" | "null" | "Null" | "NULL") if is_plain => Data::Null,
+            (Some(BINARY_TAG), _) => {
+                let bytes = BASE64_STANDARD.decode(text.replace('\n', "")).ok();
+                let text = bytes.and_then(|bytes| String::from_utf8(bytes).ok());
+                Data::Scalar(
+                    text.ok_or("a !!binary value must be text in base64")?
+                        .into(),
+                )
+            }
+            _ => Data::Scalar(text.into()),
+        };
+        let (line, depth) = (self.line, 0);
+        self.add(Node { line, data, depth }, anchor)
+    }
+
+    fn alias(&mut self, anchor: &str) -> Result<(), String> {
+        let node = self.anchors.get(anchor).cloned();
+        let node = node.ok_or_else(|| format!("unknown anchor '{anchor}' referenced"))?;
+        self.add(node, None)
+    }
+
+    fn open(&mut self, anchor: Option<String>) -> Result<(), String> {
+        check_depth(self.open.len())?;
+        self.open.push(Collection {
+            line: self.line,
+            anchor,
+            items: Vec::new(),
+        });
+        Ok(())
+    }
+
+    fn close(&mut self, is_mapping: bool) -> Result<(), String> {
+        let closed = self.open.pop().ok_or("unbalanced brackets")?;
+        let (line, items) = (closed.line, closed.items);
+        let depth = 1 + items.iter().map(|item| item.depth).max().unwrap_or(0);
+        let data = match is_mapping {
+            true => Data::Mapping(pairs(&items)?.into()),
+            false => Data::Sequence(items.into()),
+        };
+        self.add(Node { line, data, depth }, closed.anchor)
+    }
+
+    fn add(&mut self, node: Node, anchor: Option<String>) -> Result<(), String> {
+        // Aliases nest values without nesting the text.
+        check_depth(node.depth)?;
+        if let Some(anchor) = anchor {
+            self.anchors.insert(anchor, node.clone());
+        }
+        match self.open.last_mut() {
+            Some(parent) => parent.items.push(node),
+            None => _ = self.root.get_or_insert(node),
+        }
+        Ok(())
+    }
+}
+
+fn check_depth(depth: usize) -> Result<(), String> {
+    if depth > DEPTH_MAX {
+        return Err(format!("values are nested more than {DEPTH_MAX} deep"));
+    }
+    Ok(())
+}
+
+/// The pairs of a mapping. A later key replaces an earlier one, also if it comes from a merge.
+fn pairs(items: &[Node]) -> Result<Vec<(Node, Node)>, String> {
+    let mut pairs: Vec<(Node, Node)> = Vec::new();
+    let mut insert = |key: &Node, value: &Node| {
+        pairs.retain(|(known, _)| known.text() != key.text());
+        pairs.push((key.clone(), value.clone()));
+    };
+    for [key, value] in items.as_chunks().0 {
+        if key.text() != Some("<<") {
+            insert(key, value);
+            continue;
+        }
+        let sources = match &value.data {
+            Data::Sequence(sources) => sources,
+            _ => std::slice::from_ref(value),
+        };
+        // In a list of merged mappings, the first takes precedence.
+        for source in sources.iter().rev() {
+            let Data::Mapping(merged) = &source.data else {
+                return Err("map merge requires map or sequence of maps as the value".to_owned());
+            };
+            merged.iter().for_each(|(key, value)| insert(key, value));
+        }
+    }
+    Ok(pairs)
+}
