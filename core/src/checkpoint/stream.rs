@@ -14,7 +14,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::job::{CheckpointError, Job};
+use super::schema::{self, Contents};
 use crate::disk::{Content, DiskError, DiskFile};
+use crate::types::{Index, Term};
 
 /// A job that several may hold; its rows are pinned until the last one lets go.
 #[derive(Clone, Debug)]
@@ -67,6 +69,25 @@ impl Job {
             hash: written.hash,
             front: passing.front,
         })
+    }
+
+    /// The result of `Maintenance.Hash`: CRC-32C over all buckets, keys and values. As in etcd, it
+    /// omits the applied index, the term and the storage version, which change without any write,
+    /// for example at a restart.
+    pub fn data_hash(&self) -> Result<u32, CheckpointError> {
+        let contents = Contents {
+            consistent_index: Index(0),
+            term: Term(0),
+            storage_version: None,
+            ..self.contents().clone()
+        };
+        let discarding = Passing {
+            length: 0,
+            front: Bytes::new(),
+            take: |_: &[u8]| Ok(()),
+        };
+        let (_, written) = schema::write(discarding, &contents, self.rows())?;
+        Ok(written.hash)
     }
 
     /// The second pass: all of the image, in order. It ends early with what `take` fails with.

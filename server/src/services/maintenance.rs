@@ -3,6 +3,7 @@
 use std::time::Instant;
 
 use quorate_core::boundary::{Request as NodeRequest, Response as Answer};
+use quorate_core::checkpoint::CheckpointError;
 use quorate_core::error::RequestError;
 use quorate_core::types::{MemberId, Revision};
 use quorate_net::grpc::etcdserverpb::maintenance_server;
@@ -104,11 +105,11 @@ impl maintenance_server::Maintenance for Maintenance {
             .await?;
         let state = self.event_loop.state();
         let begun = Instant::now();
-        snapshot::checkpoint_now(&self.event_loop).await?;
+        let (hash, revision) = hash_data(&self.event_loop).await?;
         state.metrics.hash.observe(begun.elapsed());
         Ok(Response::new(pb::HashResponse {
-            header: Some(state.header(0)),
-            hash: state.image().hash,
+            header: Some(state.header(revision.0)),
+            hash,
         }))
     }
 
@@ -150,6 +151,24 @@ impl maintenance_server::Maintenance for Maintenance {
         downgrade::downgrade(&self.event_loop, request.into_inner())
             .await
             .map(Response::new)
+    }
+}
+
+/// Hashes everything that is applied now, off the event loop. Also returns its revision.
+async fn hash_data(event_loop: &EventLoop) -> Result<(u32, Revision), Status> {
+    loop {
+        let job = snapshot::image_now(event_loop).await?;
+        let revision = job.revision();
+        match tokio::task::spawn_blocking(move || job.data_hash()).await {
+            Ok(Ok(hash)) => return Ok((hash, revision)),
+            Ok(Err(CheckpointError::Superseded)) => {}
+            Ok(Err(error)) => {
+                return Err(Status::internal(format!(
+                    "quorate: cannot hash the data: {error}"
+                )));
+            }
+            Err(_) => return Err(status(&RequestError::Stopped)),
+        }
     }
 }
 

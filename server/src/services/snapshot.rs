@@ -123,7 +123,7 @@ pub(crate) async fn make_image(event_loop: &EventLoop) -> Result<Image, Status> 
     })
 }
 
-async fn image_now(event_loop: &EventLoop) -> Result<SharedJob, Status> {
+pub(super) async fn image_now(event_loop: &EventLoop) -> Result<SharedJob, Status> {
     match event_loop
         .request(Request::Image)
         .await
