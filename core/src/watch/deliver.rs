@@ -313,6 +313,7 @@ impl Hub {
         let compacted = view.compact_revision().0;
         if first < compacted && !museum::strikes(Bug::SlowWatchSkips) {
             watcher.feed = Feed::Compacted;
+            self.compacted += 1;
             let canceled = pb::WatchResponse {
                 watch_id: watcher.id,
                 canceled: true,

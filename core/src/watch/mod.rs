@@ -106,6 +106,8 @@ pub struct Hub {
     recent: Recent,
     /// Events that wait for live watchers: without any, the recent events are of no use.
     pending: usize,
+    /// Watchers that a compaction overtook, and that their clients have not canceled yet.
+    compacted: usize,
     /// Streams that have something to say since they were last named by [`Hub::ready`].
     ready: Vec<StreamId>,
     /// Streams with watches that want progress, by their next tick.
@@ -128,6 +130,7 @@ impl Hub {
             lags: false,
             recent: Recent::default(),
             pending: 0,
+            compacted: 0,
             ready: Vec::new(),
             ticks: BTreeSet::new(),
             streams_opened: 0,
@@ -247,11 +250,8 @@ impl Hub {
 
     /// How many watches there are, and how many of them are behind (etcd's `watcher_total`, `slow_watcher_total`).
     pub fn watchers(&self) -> (usize, usize) {
-        let behind = self
-            .watchers
-            .values()
-            .filter(|watcher| matches!(watcher.feed, Feed::Behind(_)))
-            .count();
+        // Every live watcher is in the index.
+        let behind = self.watchers.len() - self.index.len() - self.compacted;
         (self.watchers.len(), behind)
     }
 
@@ -281,7 +281,7 @@ impl Hub {
 
     /// Checks every invariant; panics with the name of the one that does not hold.
     pub fn check(&self) {
-        let (mut pending, mut live) = (0, 0);
+        let (mut pending, mut live, mut compacted) = (0, 0, 0);
         for (key, watcher) in &self.watchers {
             let stream = &self.streams[&watcher.stream];
             assert_eq!(
@@ -312,9 +312,10 @@ impl Hub {
                     *next <= self.revision,
                     "watcher_behind_has_something_to_read"
                 ),
-                Feed::Compacted => {}
+                Feed::Compacted => compacted += 1,
             }
         }
+        assert_eq!(self.compacted, compacted, "compacted_watchers_are_counted");
         assert_eq!(self.pending, pending, "pending_events_are_counted");
         assert_eq!(self.index.len(), live, "live_watchers_are_indexed");
         let watches: usize = self
@@ -458,6 +459,7 @@ impl Hub {
             self.pending -= pending.len();
             self.index.remove(&watcher.keys, key);
         }
+        self.compacted -= usize::from(matches!(watcher.feed, Feed::Compacted));
         watcher
     }
 

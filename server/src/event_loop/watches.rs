@@ -55,6 +55,7 @@ impl Watches {
     /// Opens a stream.
     pub(crate) fn open(&mut self) -> StreamId {
         self.streams += 1;
+        self.publish_counts();
         self.hub.open(self.clock.now())
     }
 
@@ -63,6 +64,7 @@ impl Watches {
         self.waiting.remove(&id);
         self.hub.close(id);
         self.streams -= 1;
+        self.publish_counts();
     }
 
     /// Whether the next request of a stream may be handled.
@@ -75,6 +77,7 @@ impl Watches {
         // Before the hub looks at the store, so that no revision is missed in between.
         self.follow_store(true);
         self.hub.handle(self.clock.now(), id, request, &self.view);
+        self.publish_counts();
     }
 
     /// Answers a creation that is not allowed.
@@ -90,6 +93,7 @@ impl Watches {
     /// The next response of a stream, or a note to wake it when there may be one.
     pub(crate) fn next(&mut self, id: StreamId, waker: &Waker) -> Option<pb::WatchResponse> {
         let response = self.hub.next(id, &self.view);
+        self.publish_counts();
         if response.is_none() {
             self.waiting
                 .entry(id)
@@ -106,6 +110,7 @@ impl Watches {
             return;
         }
         self.hub.advance(now, &self.view);
+        self.publish_counts();
         self.follow_store(self.hub.follows_store());
         wakers.extend(
             self.hub
@@ -122,21 +127,70 @@ impl Watches {
         }
     }
 
-    /// Brings the numbers that metrics see up to date; looks at every watch.
+    /// Updates the lag gauge. This visits every watch, so it runs on a timer.
     pub(crate) fn count(&self) {
-        let (watchers, behind) = self.hub.watchers();
-        let pending = self.hub.events_pending() as u64;
-        self.numbers.pending.store(pending, Ordering::Relaxed);
         self.numbers.lag.store(self.hub.lag(), Ordering::Relaxed);
-        self.numbers.streams.store(self.streams, Ordering::Relaxed);
-        self.numbers
-            .watchers
-            .store(watchers as u64, Ordering::Relaxed);
-        self.numbers.behind.store(behind as u64, Ordering::Relaxed);
+    }
+
+    /// Updates the gauges that take constant time. This runs after every change, so a client that
+    /// has received a response also sees its effect in the metrics.
+    fn publish_counts(&self) {
+        let (watchers, behind) = self.hub.watchers();
+        let numbers = &self.numbers;
+        for (gauge, value) in [
+            (&numbers.streams, self.streams),
+            (&numbers.watchers, watchers as u64),
+            (&numbers.behind, behind as u64),
+            (&numbers.pending, self.hub.events_pending() as u64),
+        ] {
+            gauge.store(value, Ordering::Relaxed);
+        }
+        if behind == 0 {
+            numbers.lag.store(0, Ordering::Relaxed);
+        }
     }
 
     /// When the next tick is due although nothing happened.
     pub(crate) fn deadline(&self) -> Time {
         self.hub.deadline()
+    }
+}
+
+#[cfg(all(test, not(madsim)))]
+mod tests {
+    use quorate_proto::etcdserverpb::watch_request::RequestUnion;
+
+    use super::*;
+    use crate::event_loop::tests::event_loop;
+
+    #[tokio::test]
+    async fn gauges_follow_every_change_without_a_timer() {
+        let event_loop = event_loop();
+        let gauges = || {
+            let counts = event_loop.state().watch_counts();
+            (counts.streams, counts.watchers, counts.behind)
+        };
+        let id = event_loop.watches(Watches::open);
+        assert_eq!(gauges(), (1, 0, 0));
+        let send = |request| {
+            let request_union = Some(request);
+            event_loop.watches(|watches| watches.handle(id, pb::WatchRequest { request_union }));
+        };
+        for start_revision in [0, 1] {
+            send(RequestUnion::CreateRequest(pb::WatchCreateRequest {
+                key: "k".into(),
+                start_revision,
+                ..Default::default()
+            }));
+        }
+        assert_eq!(gauges(), (1, 2, 1));
+        while event_loop.watches(|watches| watches.next(id, Waker::noop()).is_some()) {}
+        assert_eq!(gauges(), (1, 2, 0));
+        send(RequestUnion::CancelRequest(pb::WatchCancelRequest {
+            watch_id: 0,
+        }));
+        assert_eq!(gauges(), (1, 1, 0));
+        event_loop.watches(|watches| watches.close(id));
+        assert_eq!(gauges(), (0, 0, 0));
     }
 }
