@@ -348,7 +348,8 @@ impl Hub {
         if next > self.revision {
             self.settle(key);
         }
-        // All of this watch up to here is in this response and those before it.
+        // All of this watch up to here is in this response and those before it. etcd reports the
+        // store's revision instead, so a client that resumes from the header skips the rest.
         let response = pb::WatchResponse {
             watch_id,
             events: batch.events,

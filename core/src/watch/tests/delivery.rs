@@ -230,3 +230,25 @@ fn previous_value_is_absent_for_creations_and_where_it_is_compacted() {
         2 rev 7 created
         2 rev 7 | -a @5 | a=3 @6 | a=4 @7"#]]);
 }
+
+/// etcd's gRPC proxy and the `etcd3` client for Node.js resume after the header's revision.
+#[test]
+fn resuming_from_the_header_of_a_catch_up_response_skips_no_event() {
+    let mut world = World::new();
+    for _ in 0..10 {
+        world.put("a", "x"); // 4 to 13
+    }
+    world.put("b", "x"); // 14
+    world.create(pb::WatchCreateRequest {
+        start_revision: 4,
+        ..watch("a", "")
+    });
+    let responses = world.pull_all().split_off(1);
+    assert!(responses.len() > 1, "catching up takes several responses");
+    let header = |response: &pb::WatchResponse| response.header.unwrap().revision;
+    for pair in responses.windows(2) {
+        let next_event = pair[1].events[0].kv.as_ref().unwrap();
+        assert_eq!(header(&pair[0]) + 1, next_event.mod_revision);
+    }
+    assert_eq!(responses.last().map(header), Some(14));
+}
