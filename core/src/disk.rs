@@ -48,6 +48,42 @@ pub trait Disk {
 
     /// Makes the names in `directory` durable.
     fn sync_directory(&mut self, directory: &str) -> Result<(), DiskError>;
+
+    /// Called when the WAL cannot continue because the disk is full, with the number of earlier
+    /// calls for the same file. Returns whether to retry. A disk that is shared with other threads
+    /// pauses first, so that a checkpoint in progress can finish, or fail and free its space.
+    fn wait_for_space(&mut self, _retries: u32) -> bool {
+        false
+    }
+}
+
+/// Removes a file. A file that is already gone is not an error.
+pub(crate) fn remove_if_exists(disk: &mut impl Disk, path: &str) -> Result<(), DiskError> {
+    match disk.remove(path) {
+        Err(error) if error.kind != DiskErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    }
+}
+
+/// Runs `write`, which fills the temporary file `path`, and removes that file if `write` fails.
+pub(crate) fn remove_on_error<D: Disk, T, E>(
+    disk: &mut D,
+    path: &str,
+    write: impl FnOnce(&mut D) -> Result<T, E>,
+) -> Result<T, E> {
+    // The first error is the one to report. If the removal fails too, the next start repeats it.
+    write(disk).inspect_err(|_| drop(disk.remove(path)))
+}
+
+/// Creates or replaces a file with the given content, and syncs it.
+pub(crate) fn write_synced(
+    disk: &mut impl Disk,
+    path: &str,
+    bytes: &[u8],
+) -> Result<(), DiskError> {
+    let mut file = disk.create(path, bytes.len() as u64)?;
+    file.write_at(0, bytes)?;
+    file.sync()
 }
 
 /// One open file.

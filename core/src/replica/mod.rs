@@ -24,6 +24,7 @@ mod tests;
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use quorate_proto::raftpb::Entry;
 
 pub use images::{image_to_send, read_arrived, write_checkpoint};
@@ -32,9 +33,9 @@ pub use open::{Found, OpenError, Opened, ReadAhead, Vacant, open, prepare, read_
 
 use crate::boundary::{Input, Write};
 use crate::checkpoint::Install;
-use crate::disk::{Disk, DiskError, DiskFile as _};
+use crate::disk::{Disk, DiskError, DiskFile as _, remove_on_error};
 use crate::types::{Index, WriteNumber};
-use crate::wal::{Metadata, Purge, SegmentOrder, Wal, WalError};
+use crate::wal::{Metadata, Options, Purge, SegmentOrder, Wal, WalError};
 
 /// Segments that are kept although a checkpoint covers them: a follower that was away for a moment goes on from them. A
 /// restart reads and checks all that is there, so there are few.
@@ -139,6 +140,11 @@ impl<D: Disk> Replica<D> {
         self.metadata
     }
 
+    /// The location and segment size of its WAL.
+    pub fn wal_options(&self) -> &Options {
+        self.wal.options()
+    }
+
     /// Measures writes and syncs with this clock, which counts from any fixed moment.
     pub fn set_stopwatch(&mut self, stopwatch: fn() -> Duration) {
         self.stopwatch = stopwatch;
@@ -185,6 +191,12 @@ impl<D: Disk> Replica<D> {
     /// Takes the segment that was ordered.
     pub fn supply_segment(&mut self, segment: D::File) {
         self.wal.supply_segment(segment);
+    }
+
+    /// Reports that the ordered segment could not be prepared. The WAL then allocates that segment
+    /// itself, and orders the one after it as usual.
+    pub fn on_segment_failed(&mut self) {
+        self.wal.on_segment_failed();
     }
 
     /// From now on segments that are not needed any more are left to the driver: [`Self::take_purge`].
@@ -266,11 +278,14 @@ impl<D: Disk> Replica<D> {
             self.wal.release_read();
         }
         for (first, last, bytes_max) in self.reads.drain(..) {
-            let entries = self.wal.read_entries(first, last, bytes_max)?;
+            let entries = self
+                .wal
+                .read_entries(first, last, bytes_max)
+                .map(copy_out)?;
             answers.push(Input::EntriesRead { first, entries });
         }
         for (first, last, bytes_max) in self.copies.drain(..) {
-            let entries = self.wal.read_entries(first, last, bytes_max);
+            let entries = self.wal.read_entries(first, last, bytes_max).map(copy_out);
             self.batch.copied.push(Copied { first, entries });
         }
         for install in self.unwanted.drain(..) {
@@ -286,11 +301,22 @@ impl<D: Disk> Replica<D> {
     }
 }
 
+/// Copies payloads out of their mapped segments. The entries may wait indefinitely for a slow
+/// follower or backup target, and a single slice would keep a whole purged segment allocated.
+fn copy_out(mut entries: Vec<Entry>) -> Vec<Entry> {
+    for data in entries.iter_mut().filter_map(|entry| entry.data.as_mut()) {
+        *data = Bytes::copy_from_slice(data);
+    }
+    entries
+}
+
 impl SegmentOrder {
     /// Makes the file: zeros, allocated and durable.
     pub fn make<D: Disk>(&self, disk: &mut D) -> Result<D::File, DiskError> {
-        let mut file = disk.create(&self.path, self.length)?;
-        file.sync()?;
-        Ok(file)
+        remove_on_error(disk, &self.path, |disk| {
+            let mut file = disk.create(&self.path, self.length)?;
+            file.sync()?;
+            Ok(file)
+        })
     }
 }

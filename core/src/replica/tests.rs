@@ -321,3 +321,34 @@ fn an_image_without_a_log_is_refused() {
     let refused = opened(&disk).err();
     assert!(matches!(refused, Some(OpenError::ImageWithoutLog)));
 }
+
+#[test]
+fn entries_for_followers_and_backups_keep_no_segment_mapped() {
+    let disk = TestDisk::default();
+    let Ok(Opened::Empty(vacant)) = opened(&disk) else {
+        panic!("the disk is new");
+    };
+    let mut replica = vacant.begin(METADATA).unwrap();
+    let (first, last, bytes_max) = (Index(1), Index(2), u64::MAX);
+    let work = vec![
+        Work::Append(write(2)),
+        Work::Read {
+            first,
+            last,
+            bytes_max,
+        },
+        Work::Copy {
+            first,
+            last,
+            bytes_max,
+        },
+    ];
+    let queued = (
+        carry_out(&mut replica, work).unwrap(),
+        replica.take_copied(),
+    );
+    assert_eq!(disk.live_maps(), 1);
+    carry_out(&mut replica, vec![Work::Append(write(4))]).unwrap();
+    assert_eq!(disk.live_maps(), 0);
+    assert_eq!(queued.1[0].entries, Ok(write(2).entries));
+}

@@ -80,11 +80,14 @@ impl Options {
         format!("{}/{name}", self.directory)
     }
 
-    /// The directory that holds the log's directory.
-    fn parent(&self) -> &str {
-        self.directory
+    /// The directory that holds the WAL directory, or `None` for an absolute path. That parent is
+    /// the operator's and may be unreadable, so the disk syncs it only if it adds a name to it.
+    fn parent(&self) -> Option<&str> {
+        let parent = self
+            .directory
             .rsplit_once('/')
-            .map_or("", |(parent, _)| parent)
+            .map_or("", |(parent, _)| parent);
+        (!self.directory.starts_with('/')).then_some(parent)
     }
 }
 

@@ -13,10 +13,10 @@ use super::frame;
 use super::record::{Encoder, Fault};
 use super::scan::{Scan, Tail};
 use super::segment::{self, Segment};
-use super::write::{Spare, Wal};
+use super::write::{Spare, Wal, is_temporary};
 use super::{Metadata, Options};
 use crate::boundary::SnapshotRecord;
-use crate::disk::{Disk, DiskErrorKind, DiskFile};
+use crate::disk::{Disk, DiskErrorKind, DiskFile, remove_on_error, write_synced};
 use crate::types::{ClusterId, Index, MemberId, Term};
 
 /// What a log held.
@@ -70,9 +70,15 @@ pub fn exists<D: Disk>(disk: &D, options: &Options) -> Result<bool, WalError> {
 pub fn recover<D: Disk>(mut disk: D, options: Options) -> Result<Recovered<D>, WalError> {
     let mut segments = open_segments(&mut disk, &options)?;
     let (mut scan, tail) = scan_segments(&mut segments)?;
+    let gap = segments
+        .windows(2)
+        .rposition(|pair| is_gap(&pair[0], &pair[1]));
+    let first = segments[gap.map_or(0, |before| before + 1)].first;
+    let missing = gap.map(|before| missing_segment(&segments[before], &segments[before + 1]));
     let last = segments.last_mut().expect("there is a segment");
-    let snapshots =
-        choose_snapshots(&mut scan).map_err(|fault| fault.at(&last.path, last.length))?;
+    // A missing segment matters only if the ones after it are not enough to recover from.
+    let snapshots = choose_snapshots(&mut scan, first)
+        .map_err(|fault| missing.unwrap_or_else(|| fault.at(&last.path, last.length)))?;
     let begin = snapshots
         .last()
         .expect("there is a snapshot to begin at")
@@ -82,13 +88,14 @@ pub fn recover<D: Disk>(mut disk: D, options: Options) -> Result<Recovered<D>, W
     let identity = etcdserverpb::Metadata::decode(metadata.clone())
         .map_err(|error| Fault::new("metadata", error.to_string()).at(&last.path, 0))?;
 
-    let repair = repair_tail(&mut disk, &options, last, tail)?;
-    make_durable(&mut disk, &options, last, scan.seed_offset)?;
+    // First, because the repair needs free space.
     for name in disk.list(&options.directory)? {
-        if name.ends_with(".tmp") {
+        if is_temporary(&name) {
             disk.remove(&options.path(&name))?;
         }
     }
+    let repair = repair_tail(&mut disk, &options, last, tail)?;
+    make_durable(&mut disk, &options, last, scan.seed_offset)?;
     let checksum = scan.checksum.expect("each segment's head seeds the chain");
     let mut wal = Wal {
         disk,
@@ -132,7 +139,11 @@ fn scan_segments<F: DiskFile>(segments: &mut [Segment<F>]) -> Result<(Scan, Tail
         torn: None,
     };
     let count = segments.len();
-    for (at, segment) in segments.iter_mut().enumerate() {
+    for at in 0..count {
+        if at > 0 && is_gap(&segments[at - 1], &segments[at]) {
+            scan.skip_gap();
+        }
+        let segment = &mut segments[at];
         let mut content = segment.file.content()?;
         let is_last = at + 1 == count;
         tail = scan.add_segment(&segment.path, segment.sequence, &mut content, is_last)?;
@@ -162,15 +173,8 @@ fn open_segments<D: Disk>(
     let mut segments: Vec<Segment<D::File>> = Vec::new();
     for (sequence, first) in names {
         let path = options.path(&segment::name(sequence, first));
-        if let Some(before) = segments
-            .last()
-            .filter(|before| sequence != before.sequence.wrapping_add(1))
-        {
-            let expected = format!(
-                "segment {:016x} after {}",
-                before.sequence.wrapping_add(1),
-                before.path
-            );
+        if let Some(before) = segments.last().filter(|before| before.sequence == sequence) {
+            let expected = format!("no other segment with the number of {}", before.path);
             return Err(Fault::new(expected, "this one").at(&path, 0));
         }
         let file = disk.open(&path)?;
@@ -184,6 +188,15 @@ fn open_segments<D: Disk>(
         });
     }
     Ok(segments)
+}
+
+fn is_gap<F>(before: &Segment<F>, after: &Segment<F>) -> bool {
+    after.sequence != before.sequence + 1
+}
+
+fn missing_segment<F>(before: &Segment<F>, after: &Segment<F>) -> WalError {
+    let expected = format!("segment {:016x} after {}", before.sequence + 1, before.path);
+    Fault::new(expected, "this one").at(&after.path, 0)
 }
 
 /// Cuts off a snapshot record that its writer did not get to commit, and what follows it.
@@ -206,7 +219,8 @@ fn drop_unfinished_snapshot<F>(
 }
 
 /// The snapshot records that the commit index reaches, and whether the log fits the last of them.
-fn choose_snapshots(scan: &mut Scan) -> Result<Vec<SnapshotRecord>, Fault> {
+/// `oldest` is the index in the name of the oldest segment that the scan covers.
+fn choose_snapshots(scan: &mut Scan, oldest: Index) -> Result<Vec<SnapshotRecord>, Fault> {
     let commit = scan.hard_state.commit;
     let snapshots: Vec<SnapshotRecord> = scan
         .snapshots
@@ -223,6 +237,13 @@ fn choose_snapshots(scan: &mut Scan) -> Result<Vec<SnapshotRecord>, Fault> {
         return Err(Fault::new(expected, "none"));
     };
     match scan.log.range() {
+        // A missing segment held entries after the snapshot, which may have been acknowledged.
+        None if oldest > begin.index.next() => {
+            return Err(Fault::new(
+                format!("entry {} after the snapshot", begin.index.next().0),
+                format!("no segment for the entries before {}", oldest.0),
+            ));
+        }
         None => scan.log.begin_after(begin.index, begin.term),
         Some((first, _)) if first > begin.index.next() => {
             return Err(Fault::new(
@@ -295,13 +316,11 @@ fn copy_aside<D: Disk>(
     bytes: &[u8],
 ) -> Result<Option<String>, WalError> {
     let copy = format!("{path}.broken");
-    let mut make = || {
-        let mut file = disk.create(&copy, bytes.len() as u64)?;
-        file.write_at(0, bytes)?;
-        file.sync()?;
+    let copied = remove_on_error(disk, &copy, |disk| {
+        write_synced(disk, &copy, bytes)?;
         disk.sync_directory(&options.directory)
-    };
-    match make() {
+    });
+    match copied {
         Ok(()) => Ok(Some(copy)),
         Err(error) if error.kind == DiskErrorKind::Full => Ok(None),
         Err(error) => Err(error.into()),

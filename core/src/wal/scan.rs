@@ -131,6 +131,16 @@ impl Scan {
         })
     }
 
+    /// Continues after a missing segment, as if the earlier ones had been purged. The segments
+    /// that follow must still belong to the same member, and must not be behind the earlier ones.
+    pub(super) fn skip_gap(&mut self) {
+        *self = Self {
+            metadata: self.metadata.take(),
+            hard_state: self.hard_state,
+            ..Self::default()
+        };
+    }
+
     /// Takes in a segment's records up to the first place that is not a good frame.
     fn walk(&mut self, sequence: u64, content: &mut disk::Content) -> Walk {
         let bytes = &content.bytes().clone();

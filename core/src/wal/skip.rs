@@ -21,7 +21,7 @@ use super::error::WalError;
 use super::frame::{self, Place};
 use super::record::{self, Content, Fault};
 use super::{Options, segment};
-use crate::disk::{Disk, DiskFile};
+use crate::disk::{Disk, DiskFile, remove_on_error, write_synced};
 
 /// The key of an entry's payload, and that of a field which no etcd has.
 const PAYLOAD_KEY: u8 = 0x22;
@@ -56,11 +56,10 @@ pub fn skip_entry<D: Disk>(
         }
         drop(content);
         let next = format!("{path}.tmp");
-        let mut file = disk.create(&next, changed.len() as u64)?;
-        file.write_at(0, &changed)?;
-        file.sync()?;
-        drop(file);
-        disk.rename(&next, &path)?;
+        remove_on_error(disk, &next, |disk| {
+            write_synced(disk, &next, &changed)?;
+            disk.rename(&next, &path)
+        })?;
         disk.sync_directory(&options.directory)?;
         records += found;
     }

@@ -11,7 +11,7 @@ use super::record::{ENTRY_OVERHEAD_BYTES, Encoder, STATE_BYTES_MAX};
 use super::segment::{self, Segment};
 use super::{Metadata, Options};
 use crate::boundary::{SnapshotRecord, Write};
-use crate::disk::{Disk, DiskError, DiskErrorKind, DiskFile};
+use crate::disk::{Disk, DiskError, DiskErrorKind, DiskFile, remove_if_exists, remove_on_error};
 use crate::museum::{self, Bug};
 use crate::types::{Index, Term};
 
@@ -21,13 +21,20 @@ const SPARE_ORDERED: &str = "0.tmp";
 /// A segment that the writer makes itself when none is ready; another name, since the ordered one may be on its way.
 const SPARE_OWN: &str = "1.tmp";
 
+/// Whether Quorate or etcd gives this name to a temporary file in the WAL directory. The directory
+/// may hold the operator's files too.
+pub(super) fn is_temporary(name: &str) -> bool {
+    let rewritten = name.strip_suffix(".tmp").and_then(segment::parse_name);
+    matches!(name, SPARE_ORDERED | SPARE_OWN) || rewritten.is_some()
+}
+
 /// The log of one member, open for appending.
 ///
 /// `D` is a handle to the disk; the log holds its own.
 pub struct Wal<D: Disk> {
     pub(super) disk: D,
     pub(super) options: Options,
-    /// Never empty, without gaps in the sequence; the last one is written to.
+    /// Never empty, in ascending sequence; the last one is written to.
     pub(super) segments: Vec<Segment<D::File>>,
     /// The next segment, all zeros and durable, under a temporary name.
     pub(super) spare: Spare<D::File>,
@@ -64,6 +71,8 @@ pub(super) enum Spare<F> {
     None,
     /// [`Wal::needs_segment`] has asked for it.
     Ordered,
+    /// It could not be prepared, and is not requested again until the next segment.
+    Failed,
     /// There.
     Ready(F),
 }
@@ -97,30 +106,30 @@ impl<F> Purge<F> {
         let Some(segment) = self.segments.pop_front() else {
             return Ok(());
         };
-        disk.remove(&segment.path)?;
+        // An operator who needed the space may have removed it already.
+        remove_if_exists(disk, &segment.path)?;
         disk.sync_directory(&self.directory)
     }
 }
 
 impl<D: Disk> Wal<D> {
-    /// Starts the log of a new member. The log appears as a whole or not at all: it is built aside and renamed.
+    /// Creates the WAL of a new member, atomically: the first segment is written under a temporary
+    /// name and then renamed. The directory itself is never replaced or emptied, because it may be
+    /// a mount point or hold other files.
     ///
-    /// An [`exists`](super::exists) that answered no must come before: what else lies in the directory is removed.
+    /// # Panics
+    ///
+    /// If a WAL [`exists`](super::exists) there.
     pub fn create(mut disk: D, options: Options, metadata: Metadata) -> Result<Self, WalError> {
         assert!(
             !super::exists(&disk, &options)?,
             "{} holds a log",
             options.directory
         );
-        let aside = format!("{}.tmp", options.directory);
-        for directory in [&aside, &options.directory] {
-            for name in disk.list(directory)? {
-                disk.remove(&format!("{directory}/{name}"))?;
-            }
+        disk.make_directory(&options.directory)?;
+        if let Some(parent) = options.parent() {
+            disk.sync_directory(parent)?;
         }
-        disk.make_directory(&aside)?;
-        let name = segment::name(0, Index(0));
-        let mut file = disk.create(&format!("{aside}/{name}"), options.segment_bytes)?;
         let metadata = metadata.encode();
         let mut encoder = Encoder::new(0);
         encoder.seed();
@@ -131,25 +140,18 @@ impl<D: Disk> Wal<D> {
             conf_state: ConfState::default(),
         };
         encoder.snapshot(&origin);
-        file.write_at(0, encoder.frames())?;
-        file.sync()?;
-        disk.sync_directory(&aside)?;
-        match disk.remove(&options.directory) {
-            Err(DiskError {
-                kind: DiskErrorKind::NotFound,
-                ..
-            })
-            | Ok(()) => {}
-            Err(error) => return Err(error.into()),
-        }
-        disk.rename(&aside, &options.directory)?;
-        disk.sync_directory(options.parent())?;
+        let path = options.path(&segment::name(0, Index(0)));
+        let temporary = options.path(SPARE_OWN);
+        let file = remove_on_error(&mut disk, &temporary, |disk| {
+            let file = disk.create(&temporary, options.segment_bytes)?;
+            activate(disk, file, encoder.frames(), &temporary, &path)
+        })?;
+        disk.sync_directory(&options.directory)?;
 
         let mut log = Log::default();
         log.begin_after(Index(0), Term(0));
         let length = encoder.frames().len() as u64;
         encoder.clear();
-        let path = options.path(&name);
         let segment = Segment {
             sequence: 0,
             first: Index(0),
@@ -257,6 +259,15 @@ impl<D: Disk> Wal<D> {
     /// Takes the file that [`Wal::needs_segment`] asked for: all zeros, allocated and synced.
     pub fn supply_segment(&mut self, file: D::File) {
         self.spare = Spare::Ready(file);
+    }
+
+    /// Reports that the file that [`Wal::needs_segment`] requested could not be prepared.
+    pub(crate) fn on_segment_failed(&mut self) {
+        self.spare = Spare::Failed;
+    }
+
+    pub(crate) fn options(&self) -> &Options {
+        &self.options
     }
 
     /// Deletes segments, oldest first, that hold nothing but what lies before `index`, as long as more than `keep`
@@ -403,26 +414,18 @@ impl<D: Disk> Wal<D> {
     /// and its head and name are before anything is appended to it.
     fn cut(&mut self) -> Result<(), WalError> {
         self.try_sync()?;
-        let (spare, mut file) = match std::mem::replace(&mut self.spare, Spare::None) {
-            Spare::Ready(file) => (self.options.path(SPARE_ORDERED), file),
-            other => {
-                self.spare = other;
-                let path = self.options.path(SPARE_OWN);
-                let file = self.disk.create(&path, self.options.segment_bytes)?;
-                (path, file)
-            }
-        };
         self.encoder.seed();
         self.encoder.metadata(&self.metadata);
         if !self.hard_state.is_empty() {
             self.encoder.hard_state(&self.hard_state);
         }
-        file.write_at(0, self.encoder.frames())?;
-        file.sync()?;
         let sequence = self.active().sequence + 1;
         let first = self.log.last().next();
         let path = self.options.path(&segment::name(sequence, first));
-        self.disk.rename(&spare, &path)?;
+        let file = match self.activate_spare(&path)? {
+            Some(file) => file,
+            None => self.create_segment(&path)?,
+        };
         if !museum::strikes(Bug::SegmentNameUnsynced) {
             self.disk.sync_directory(&self.options.directory)?;
         }
@@ -440,6 +443,56 @@ impl<D: Disk> Wal<D> {
         });
         Ok(())
     }
+
+    /// Turns the preallocated file into the segment `path`, if there is such a file.
+    fn activate_spare(&mut self, path: &str) -> Result<Option<D::File>, DiskError> {
+        if matches!(self.spare, Spare::Ordered) {
+            return Ok(None);
+        }
+        let Spare::Ready(file) = std::mem::replace(&mut self.spare, Spare::None) else {
+            return Ok(None);
+        };
+        let (spare, head) = (self.options.path(SPARE_ORDERED), self.encoder.frames());
+        let activated = remove_on_error(&mut self.disk, &spare, |disk| {
+            activate(disk, file, head, &spare, path)
+        });
+        match activated {
+            // An operator or a cleanup job removed it.
+            Err(error) if error.kind == DiskErrorKind::NotFound => Ok(None),
+            activated => activated.map(Some),
+        }
+    }
+
+    /// Allocates the segment `path` while the writer waits.
+    fn create_segment(&mut self, path: &str) -> Result<D::File, DiskError> {
+        let (temporary, head) = (self.options.path(SPARE_OWN), self.encoder.frames());
+        let mut retries = 0;
+        loop {
+            let created = remove_on_error(&mut self.disk, &temporary, |disk| {
+                let file = disk.create(&temporary, self.options.segment_bytes)?;
+                activate(disk, file, head, &temporary, path)
+            });
+            let is_full = matches!(&created, Err(error) if error.kind == DiskErrorKind::Full);
+            if !is_full || !self.disk.wait_for_space(retries) {
+                return created;
+            }
+            retries += 1;
+        }
+    }
+}
+
+/// Writes a segment's head into an empty temporary file, syncs it, and gives it its final name.
+fn activate<D: Disk>(
+    disk: &mut D,
+    mut file: D::File,
+    head: &[u8],
+    temporary: &str,
+    path: &str,
+) -> Result<D::File, DiskError> {
+    file.write_at(0, head)?;
+    file.sync()?;
+    disk.rename(temporary, path)?;
+    Ok(file)
 }
 
 /// At most how many bytes of segment a write takes.

@@ -24,6 +24,12 @@ struct State {
     operations: usize,
     /// From this operation on, everything fails.
     fail_from: Option<usize>,
+    /// Only this operation fails, as on a full disk.
+    fail_once: Option<usize>,
+    /// How many retries [`Disk::wait_for_space`] allows.
+    retries_max: u32,
+    /// Every buffer that a read has returned, standing in for memory maps.
+    maps: Vec<Bytes>,
     /// The next sync of a file fails, with this draw of what it wrote.
     fail_sync: Option<Random>,
 }
@@ -127,6 +133,13 @@ impl State {
         if self.fail_from.is_some_and(|from| self.operations >= from) {
             return Err(error(operation, path, DiskErrorKind::Failed));
         }
+        if self
+            .fail_once
+            .take_if(|at| *at == self.operations)
+            .is_some()
+        {
+            return Err(error(operation, path, DiskErrorKind::Full));
+        }
         self.operations += 1;
         Ok(())
     }
@@ -172,6 +185,23 @@ impl TestDisk {
     /// Makes the operation with this number and all later ones fail, without effect.
     pub(crate) fn fail_from(&self, operation: Option<usize>) {
         self.0.borrow_mut().fail_from = operation;
+    }
+
+    /// Makes only the operation with this number fail, as on a full disk.
+    pub(crate) fn fail_once(&self, operation: usize) {
+        self.0.borrow_mut().fail_once = Some(operation);
+    }
+
+    /// Lets the WAL retry this many times when the disk is full.
+    pub(crate) fn allow_retries(&self, retries: u32) {
+        self.0.borrow_mut().retries_max = retries;
+    }
+
+    /// How many of the buffers that reads have returned are still referenced.
+    pub(crate) fn live_maps(&self) -> usize {
+        let maps = &mut self.0.borrow_mut().maps;
+        maps.retain(|map| !map.is_unique());
+        maps.len()
     }
 
     /// Makes the next sync of a file fail, after which the disk takes everything for written.
@@ -388,6 +418,10 @@ impl Disk for TestDisk {
         directory.removed.clear();
         Ok(())
     }
+
+    fn wait_for_space(&mut self, retries: u32) -> bool {
+        retries < self.0.borrow().retries_max
+    }
 }
 
 /// An open file.
@@ -424,11 +458,14 @@ impl DiskFile for TestFile {
     }
 
     fn read(&self) -> Result<Bytes, DiskError> {
-        let state = self.disk.0.borrow();
+        let mut state = self.disk.0.borrow_mut();
         let Node::File(file) = &state.nodes[self.node] else {
             panic!("a directory was opened")
         };
-        Ok(Bytes::from(file.bytes.clone()))
+        let map = Bytes::from(file.bytes.clone());
+        state.maps.retain(|map| !map.is_unique());
+        state.maps.extend((!map.is_empty()).then(|| map.clone()));
+        Ok(map)
     }
 
     fn content(&self) -> Result<Content, DiskError> {

@@ -2,6 +2,7 @@
 
 mod crash;
 mod damage;
+mod directory;
 pub(crate) mod disk;
 mod etcd;
 mod skip;

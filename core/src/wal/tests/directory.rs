@@ -1,0 +1,188 @@
+//! The WAL in a directory that an operator also uses, and on a disk that runs out of space.
+
+use std::ops::RangeInclusive;
+
+use super::*;
+use crate::disk::Disk;
+
+const SEGMENT_BYTES: u64 = 2048;
+
+fn append(wal: &mut Wal<TestDisk>, indexes: RangeInclusive<u64>) -> Result<(), WalError> {
+    for index in indexes {
+        let entries = vec![entry(1, index, &[7; 300])];
+        wal.append(&write(entries, Some(state(1, index))))?;
+        wal.sync()?;
+    }
+    Ok(())
+}
+
+fn record_snapshot(wal: &mut Wal<TestDisk>, index: u64) {
+    let record = Write {
+        snapshot: Some(snapshot(index, 1)),
+        ..write(vec![], None)
+    };
+    wal.append(&record).unwrap();
+    wal.sync().unwrap();
+}
+
+fn paths(disk: &TestDisk) -> Vec<String> {
+    let names = disk.list("member/wal").unwrap();
+    names
+        .iter()
+        .map(|name| format!("member/wal/{name}"))
+        .collect()
+}
+
+fn assert_only_segments(disk: &TestDisk) {
+    let paths = paths(disk);
+    assert!(paths.iter().all(|path| path.ends_with(".wal")), "{paths:?}");
+}
+
+/// Entries 1 to 60 in about a dozen segments, with a checkpoint at 40.
+fn checkpointed() -> (TestDisk, Wal<TestDisk>) {
+    let disk = TestDisk::default();
+    let mut wal = create(&disk, SEGMENT_BYTES);
+    append(&mut wal, 1..=50).unwrap();
+    record_snapshot(&mut wal, 40);
+    append(&mut wal, 51..=60).unwrap();
+    (disk, wal)
+}
+
+#[test]
+fn creation_and_recovery_keep_the_operators_files() {
+    let mut disk = TestDisk::default();
+    disk.make_directory("member/wal/lost+found").unwrap();
+    disk.make_directory("member/wal.tmp").unwrap();
+    let foreign = [
+        "member/wal/backup.db",
+        "member/wal/upload.tmp",
+        "member/wal/lost+found/#12",
+        "member/wal.tmp/notes",
+    ];
+    foreign.iter().for_each(|path| disk.put(path, b"precious"));
+    append(&mut create(&disk, SEGMENT_BYTES), 1..=10).unwrap();
+    assert_eq!(reopen(&disk, SEGMENT_BYTES).unwrap().entries.len(), 10);
+    for path in foreign {
+        assert_eq!(disk.bytes(path), b"precious", "{path}");
+    }
+}
+
+#[test]
+fn a_failure_at_any_step_leaves_no_temporary_file() {
+    let run = |disk: &TestDisk| -> Result<(), WalError> {
+        let mut wal = Wal::create(disk.clone(), options(SEGMENT_BYTES), METADATA)?;
+        // The first rollover allocates its own segment, the second uses a preallocated one.
+        append(&mut wal, 1..=8)?;
+        let order = wal.needs_segment().expect("the segment is half full");
+        wal.supply_segment(order.make(&mut disk.clone())?);
+        append(&mut wal, 9..=12)
+    };
+    for step in 0.. {
+        let disk = TestDisk::default();
+        disk.fail_once(step);
+        let result = run(&disk);
+        assert_only_segments(&disk);
+        assert!(disk.list("member").unwrap().iter().all(|it| it == "wal"));
+        if result.is_ok() {
+            assert_eq!(paths(&disk).len(), 3);
+            return;
+        }
+    }
+}
+
+#[test]
+fn a_rollover_is_retried_when_space_becomes_free() {
+    for retries in [0, 1] {
+        let disk = TestDisk::default();
+        let mut wal = create(&disk, SEGMENT_BYTES);
+        append(&mut wal, 1..=1).unwrap();
+        disk.allow_retries(retries);
+        disk.fail_once(disk.operations());
+        let large = write(vec![entry(1, 2, &[7; 1800])], None);
+        assert_eq!(wal.append(&large).is_ok(), retries == 1);
+        assert_eq!(wal.segment_count(), 1 + retries as usize);
+    }
+}
+
+#[test]
+fn preallocation_resumes_with_the_segment_after_a_failed_one() {
+    let mut wal = create(&TestDisk::default(), SEGMENT_BYTES);
+    append(&mut wal, 1..=3).unwrap();
+    assert!(wal.needs_segment().is_some());
+    wal.on_segment_failed();
+    assert_eq!(wal.needs_segment(), None);
+    append(&mut wal, 4..=8).unwrap();
+    assert!(wal.needs_segment().is_some());
+}
+
+#[test]
+fn a_removed_preallocated_segment_is_replaced() {
+    let mut disk = TestDisk::default();
+    let mut wal = create(&disk, SEGMENT_BYTES);
+    append(&mut wal, 1..=3).unwrap();
+    let order = wal.needs_segment().unwrap();
+    wal.supply_segment(order.make(&mut disk).unwrap());
+    disk.remove(&order.path).unwrap();
+    append(&mut wal, 4..=12).unwrap();
+    assert_eq!(reopen(&disk, SEGMENT_BYTES).unwrap().entries.len(), 12);
+}
+
+#[test]
+fn segments_removed_while_open_are_still_read_and_purged() {
+    let (mut disk, mut wal) = checkpointed();
+    let before = paths(&disk);
+    for path in [&before[0], &before[2]] {
+        disk.remove(path).unwrap();
+    }
+    let entries = wal.read_entries(Index(1), Index(60), u64::MAX).unwrap();
+    assert_eq!(entries.len(), 60);
+    let purged = wal.purge_before(Index(41), 1).unwrap();
+    assert!(purged > 3);
+    assert_eq!(paths(&disk), before[purged..]);
+}
+
+#[test]
+fn a_missing_segment_is_accepted_exactly_if_the_checkpoint_covers_it() {
+    let (whole, wal) = checkpointed();
+    let (mut accepted, mut refused) = (0, 0);
+    for pair in wal.segments.windows(2) {
+        let mut disk = whole.copy();
+        disk.remove(&pair[0].path).unwrap();
+        let before = paths(&disk);
+        let recovered = reopen(&disk, SEGMENT_BYTES);
+        if pair[1].first > Index(41) {
+            assert!(matches!(recovered, Err(WalError::Damaged(_))));
+            assert_eq!(paths(&disk), before);
+            refused += 1;
+            continue;
+        }
+        let mut recovered = recovered.unwrap();
+        assert_eq!(indexes(&recovered.entries), (41..=60).collect::<Vec<_>>());
+        assert_eq!(recovered.wal.first_index(), Some(pair[1].first));
+        append(&mut recovered.wal, 61..=70).unwrap();
+        record_snapshot(&mut recovered.wal, 70);
+        recovered.wal.purge_before(Index(71), 1).unwrap();
+        assert!(
+            paths(&disk).len() <= 2,
+            "segments before the gap are purged"
+        );
+        accepted += 1;
+    }
+    assert!(accepted > 3 && refused > 1, "{accepted} and {refused}");
+}
+
+#[test]
+fn a_missing_segment_with_uncommitted_entries_is_refused() {
+    let mut disk = TestDisk::default();
+    let mut wal = create(&disk, SEGMENT_BYTES);
+    append(&mut wal, 1..=1).unwrap();
+    // A follower acknowledges this entry before it learns that the entry is committed.
+    wal.append(&write(vec![entry(1, 2, &[7; 1400])], None))
+        .unwrap();
+    while wal.segment_count() == 1 {
+        record_snapshot(&mut wal, 1);
+    }
+    disk.remove(&paths(&disk)[0]).unwrap();
+    let recovered = reopen(&disk, SEGMENT_BYTES);
+    assert!(matches!(recovered, Err(WalError::Damaged(_))));
+}
