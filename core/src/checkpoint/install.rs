@@ -12,10 +12,13 @@
 
 use bytes::Bytes;
 
-use super::job::{DIRECTORY, PARENT, place_snap};
+use super::job::{DIRECTORY, PARENT, replace_database};
 use super::schema::Contents;
+use super::temporary::{is_received_snapshot, remove_temporary_files};
 use super::{DATABASE, ImageError, load_noting, snap};
-use crate::disk::{Content, Disk, DiskError, DiskErrorKind, DiskFile};
+use crate::disk::{
+    Content, Disk, DiskError, DiskErrorKind, DiskFile, remove_if_exists, remove_on_error,
+};
 use crate::museum::{self, Bug};
 use crate::types::{Index, Term};
 
@@ -51,17 +54,17 @@ impl Install {
 
     /// Puts it in the place of the present image, durably.
     pub fn carry_out<D: Disk>(&self, disk: &mut D) -> Result<(), DiskError> {
-        disk.rename(&self.path, DATABASE)?;
         if museum::strikes(Bug::LogBeforeImage) {
-            return Ok(());
+            return disk.rename(&self.path, DATABASE);
         }
-        disk.sync_directory(DIRECTORY)?;
-        place_snap(disk, &self.snap_name, &self.snap)
+        remove_on_error(disk, &self.path, |disk| {
+            replace_database(disk, &self.path, &self.snap_name, &self.snap)
+        })
     }
 
     /// Removes it.
     pub fn discard<D: Disk>(&self, disk: &mut D) -> Result<(), DiskError> {
-        remove_if_there(disk, &self.path)
+        remove_if_exists(disk, &self.path)
     }
 }
 
@@ -114,18 +117,22 @@ impl<D: Disk> Arrival<D> {
 
     /// Makes it durable. Answers where it lies, and its content.
     pub fn finish(mut self) -> Result<(String, Content), DiskError> {
-        self.file.sync()?;
-        let content = self.file.content()?;
-        drop(self.file);
-        self.disk.rename(&self.path, &self.arrived)?;
-        self.disk.sync_directory(DIRECTORY)?;
+        let content = remove_on_error(&mut self.disk, &self.path, |disk| {
+            self.file.sync()?;
+            let content = self.file.content()?;
+            drop(self.file);
+            disk.rename(&self.path, &self.arrived).map(|()| content)
+        })?;
+        remove_on_error(&mut self.disk, &self.arrived, |disk| {
+            disk.sync_directory(DIRECTORY)
+        })?;
         Ok((self.arrived, content))
     }
 
     /// Removes what came.
     pub fn abandon(mut self) -> Result<(), DiskError> {
         drop(self.file);
-        remove_if_there(&mut self.disk, &self.path)
+        remove_if_exists(&mut self.disk, &self.path)
     }
 }
 
@@ -145,20 +152,21 @@ pub fn to_send<D: Disk>(
 
 /// Removes a received image of which nothing else is known than where it lies.
 pub fn remove_arrived<D: Disk>(disk: &mut D, path: &str) -> Result<(), DiskError> {
-    remove_if_there(disk, path)
+    remove_if_exists(disk, path)
 }
 
 /// What a member does with its directory before it reads the image: the log begins after `begin`. Installs what etcd
 /// had received and noted in its log, but not yet put in place; removes what is left of other arrivals.
 pub fn settle<D: Disk>(disk: &mut D, begin: Index) -> Result<(), SettleError> {
+    remove_temporary_files(disk)?;
     let noted = format!("{:016x}{ARRIVED_SUFFIX}", begin.0);
     for name in disk.list(DIRECTORY)? {
         let path = format!("{DIRECTORY}/{name}");
         if name == noted && image_index(disk)? < begin {
             disk.rename(&path, DATABASE)?;
             disk.sync_directory(DIRECTORY)?;
-        } else if name.starts_with(UNFINISHED_PREFIX) || name.ends_with(ARRIVED_SUFFIX) {
-            remove_if_there(disk, &path)?;
+        } else if is_received_snapshot(&name) {
+            remove_if_exists(disk, &path)?;
         }
     }
     Ok(())
@@ -167,7 +175,7 @@ pub fn settle<D: Disk>(disk: &mut D, begin: Index) -> Result<(), SettleError> {
 /// Whether nothing has arrived that could still take the place of the present image.
 pub fn is_settled<D: Disk>(disk: &D) -> Result<bool, DiskError> {
     let names = disk.list(DIRECTORY)?;
-    Ok(!names.iter().any(|name| name.ends_with(ARRIVED_SUFFIX)))
+    Ok(!names.iter().any(|name| is_received_snapshot(name)))
 }
 
 /// Why the directory cannot be settled.
@@ -191,13 +199,6 @@ fn image_index<D: Disk>(disk: &mut D) -> Result<Index, SettleError> {
         }
         Err(error) if error.kind == DiskErrorKind::NotFound => Ok(Index(0)),
         Err(error) => Err(error.into()),
-    }
-}
-
-fn remove_if_there<D: Disk>(disk: &mut D, path: &str) -> Result<(), DiskError> {
-    match disk.remove(path) {
-        Err(error) if error.kind != DiskErrorKind::NotFound => Err(error),
-        _ => Ok(()),
     }
 }
 

@@ -1,7 +1,7 @@
 //! One checkpoint on its way to the disk.
 //!
 //! ```text
-//! remove stale files | write db.tmp, sync | rename to db, sync directory | write and sync .snap likewise
+//! remove stale files | write and sync db.tmp and the .snap | rename each in turn, sync directory
 //! ```
 //!
 //! A power loss between any two steps leaves the old image or the new one, whole. The `.snap` comes after its image
@@ -10,8 +10,8 @@
 
 use super::bolt::Written;
 use super::schema::{self, Contents};
-use super::snap;
-use crate::disk::{Disk, DiskError, DiskErrorKind, DiskFile};
+use super::{snap, temporary};
+use crate::disk::{Disk, DiskError, DiskFile, remove_if_exists, remove_on_error, write_synced};
 use crate::museum::{self, Bug};
 use crate::mvcc::{Pin, Row, View};
 use crate::types::{Index, Revision};
@@ -24,9 +24,6 @@ pub(super) const PARENT: &str = "member";
 
 /// The image.
 pub const DATABASE: &str = "member/snap/db";
-
-/// etcd too removes what begins so when it lists the directory.
-const STALE_PREFIX: &str = "db.tmp";
 
 const DATABASE_NEXT: &str = "member/snap/db.tmp";
 
@@ -141,44 +138,45 @@ pub(crate) fn write_checkpoint<D: Disk, E: From<DiskError>>(
 ) -> Result<CheckpointDone, E> {
     disk.make_directory(DIRECTORY)?;
     disk.sync_directory(PARENT)?;
-    remove_stale(disk)?;
+    temporary::remove_matching(disk, temporary::is_unfinished_checkpoint)?;
     let next = if museum::strikes(Bug::ImageOverwritten) {
         DATABASE
     } else {
         DATABASE_NEXT
     };
-    let file = disk.create(next, 0)?;
-    let (mut file, Written { bytes, hash, .. }) = schema::write(file, contents, rows)?;
-    file.sync()?;
-    drop(file);
-    disk.rename(next, DATABASE)?;
-    disk.sync_directory(DIRECTORY)?;
-
-    place_snap(disk, &snap::file_name(contents), &snap::encode(contents))?;
-    Ok(CheckpointDone {
-        index: contents.consistent_index,
-        bytes,
-        hash,
+    remove_on_error(disk, DATABASE_NEXT, |disk| {
+        let file = disk.create(next, 0)?;
+        let (mut file, Written { bytes, hash, .. }) = schema::write(file, contents, rows)?;
+        file.sync()?;
+        drop(file);
+        let (name, snap) = (snap::file_name(contents), snap::encode(contents));
+        replace_database(disk, next, &name, &snap)?;
+        Ok(CheckpointDone {
+            index: contents.consistent_index,
+            bytes,
+            hash,
+        })
     })
 }
 
-/// Writes a `.snap` file, durably, and removes the oldest ones.
-pub(super) fn place_snap<D: Disk>(disk: &mut D, name: &str, snap: &[u8]) -> Result<(), DiskError> {
-    let mut file = disk.create(SNAP_NEXT, snap.len() as u64)?;
-    file.write_at(0, snap)?;
-    file.sync()?;
-    drop(file);
-    disk.rename(SNAP_NEXT, &format!("{DIRECTORY}/{name}"))?;
-    disk.sync_directory(DIRECTORY)?;
+/// Durably renames `next` to `db`, adds its `.snap` file, and removes the oldest `.snap` files.
+///
+/// The `.snap` file is written first, so that a full disk is detected while the old `db` is still
+/// in place: after a failure the node keeps offering the old checkpoint to followers.
+pub(super) fn replace_database<D: Disk>(
+    disk: &mut D,
+    next: &str,
+    snap_name: &str,
+    snap: &[u8],
+) -> Result<(), DiskError> {
+    remove_on_error(disk, SNAP_NEXT, |disk| {
+        write_synced(disk, SNAP_NEXT, snap)?;
+        disk.rename(next, DATABASE)?;
+        disk.sync_directory(DIRECTORY)?;
+        disk.rename(SNAP_NEXT, &format!("{DIRECTORY}/{snap_name}"))?;
+        disk.sync_directory(DIRECTORY)
+    })?;
     remove_old_snaps(disk)
-}
-
-fn remove_stale<D: Disk>(disk: &mut D) -> Result<(), DiskError> {
-    let names = disk.list(DIRECTORY)?;
-    remove(
-        disk,
-        names.iter().filter(|name| name.starts_with(STALE_PREFIX)),
-    )
 }
 
 fn remove_old_snaps<D: Disk>(disk: &mut D) -> Result<(), DiskError> {
@@ -189,20 +187,8 @@ fn remove_old_snaps<D: Disk>(disk: &mut D) -> Result<(), DiskError> {
         .filter(|name| snap::is_file_name(name))
         .collect();
     let old = snaps.len().saturating_sub(SNAPS_KEPT);
-    remove(disk, snaps.into_iter().take(old))
-}
-
-fn remove<'a, D: Disk>(
-    disk: &mut D,
-    names: impl Iterator<Item = &'a String>,
-) -> Result<(), DiskError> {
-    for name in names {
-        match disk.remove(&format!("{DIRECTORY}/{name}")) {
-            Err(error) if error.kind != DiskErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
-    }
-    Ok(())
+    let mut old = snaps.into_iter().take(old);
+    old.try_for_each(|name| remove_if_exists(disk, &format!("{DIRECTORY}/{name}")))
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@
 //!
 //! ```text
 //! member/snap/db                        the image
-//! member/snap/db.tmp                    the next one while it is written; a stale one is removed
+//! member/snap/db.tmp                    the next one while it is written; removed after a failure
 //! member/snap/<term>-<index>.snap       the membership at the index, for etcd's tools and for etcd 3.6
 //! member/snap/tmp.<n>, *.snap.db        an image that comes from the leader
 //! ```
@@ -21,6 +21,7 @@ mod json;
 pub mod schema;
 pub mod snap;
 mod stream;
+mod temporary;
 mod version;
 
 use bytes::Bytes;
@@ -33,6 +34,7 @@ pub use json::to_go_json;
 pub use schema::{AuthContents, Contents, Downgrade, MemberRecord, Rows};
 pub(crate) use schema::{Lookup, row};
 pub use stream::{Outline, SharedJob};
+pub use temporary::remove_temporary_files;
 pub use version::STORAGE_VERSION;
 
 use crate::disk::{DiskError, DiskFile};
