@@ -14,6 +14,10 @@ use crate::types::{Index, Ticket, Time};
 const AGE_MIN: Duration = Duration::from_secs(30);
 /// A larger store waits longer, so that checkpoints due to age write at most this much on average.
 const AGE_BYTES_PER_SECOND: u64 = 256 << 10;
+/// The delay after a failed checkpoint doubles from the first value to the second. Each attempt may
+/// fill the disk, so only an explicit request skips the delay.
+const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
 
 /// When to checkpoint, and which requests wait for it.
 #[derive(Debug)]
@@ -36,6 +40,8 @@ pub(super) struct Checkpoints {
     pub(super) waiting: Vec<Ticket>,
     /// Requests for what one would hold.
     pub(super) images: Vec<Ticket>,
+    /// If the last attempt failed: when, and how long to wait before the next one.
+    backoff: Option<(Time, Duration)>,
 }
 
 impl Checkpoints {
@@ -51,6 +57,7 @@ impl Checkpoints {
             lowered: None,
             waiting: Vec::new(),
             images: Vec::new(),
+            backoff: None,
         }
     }
 
@@ -96,6 +103,12 @@ impl Node {
             for ticket in std::mem::take(&mut self.checkpoints.waiting) {
                 self.reply(ticket, Ok(Response::Checkpointed(self.checkpoints.last)));
             }
+            return;
+        }
+        if let Some((failed, delay)) = self.checkpoints.backoff
+            && self.now < failed.after(delay)
+            && self.checkpoints.waiting.is_empty()
+        {
             return;
         }
         // Measured by the data of the last checkpoint, not by those of now: while keys are only added, both grow alike,
@@ -147,6 +160,11 @@ impl Node {
             .take()
             .expect("a checkpoint was under way");
         assert_eq!(record.index, index, "the checkpoint that was asked for");
+        let delay = self
+            .checkpoints
+            .backoff
+            .map_or(RETRY_DELAY_MIN, |(_, delay)| delay * 2);
+        self.checkpoints.backoff = (!done).then_some((self.now, delay.min(RETRY_DELAY_MAX)));
         if done {
             self.checkpoints.last = index;
             self.checkpoints.record = Some(record.clone());

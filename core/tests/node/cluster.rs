@@ -51,6 +51,8 @@ pub(crate) struct Cluster {
     pub(crate) quota_bytes: i64,
     /// The applied index of each checkpoint that any member asked for.
     pub(crate) checkpoints: Vec<Index>,
+    /// How many of the next checkpoints fail.
+    pub(crate) failing_checkpoints: u64,
     pub(crate) strict_reconfig_check: bool,
     /// Snapshots that arrived: (receiver, index).
     pub(crate) snapshots: Vec<(u64, u64)>,
@@ -98,6 +100,7 @@ impl Cluster {
             checkpoint_bytes_min: u64::MAX,
             quota_bytes: 1 << 30,
             checkpoints: Vec::new(),
+            failing_checkpoints: 0,
             strict_reconfig_check: true,
             snapshots: Vec::new(),
             cut_off: Vec::new(),
@@ -273,6 +276,10 @@ impl Cluster {
             Output::Checkpoint(job) => {
                 let index = job.index();
                 self.checkpoints.push(index);
+                if self.failing_checkpoints > 0 {
+                    self.failing_checkpoints -= 1;
+                    return self.handle(id, Input::Checkpointed { index, done: false });
+                }
                 job.write(&mut self.disks.get_mut(&id).unwrap().files)
                     .unwrap();
                 self.handle(id, Input::Checkpointed { index, done: true });

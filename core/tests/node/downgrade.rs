@@ -69,3 +69,18 @@ fn who_is_ready_for_a_downgrade_says_so_in_its_log_alone() {
     cluster.restart(1);
     assert!(cluster.status(1).is_ready_for_downgrade);
 }
+
+#[test]
+fn a_required_checkpoint_that_fails_is_retried_with_backoff() {
+    let mut cluster = Cluster::new(1);
+    let ticket = cluster.put(1, "key", "value");
+    cluster.answer(ticket).unwrap();
+    cluster.failing_checkpoints = 100;
+    cluster.downgrade_to("3.6.0");
+    cluster.run_until("the first attempt", |it| !it.checkpoints.is_empty());
+    // Ten simulated seconds, with retries after one, three and seven.
+    (0..1000).for_each(|_| cluster.step());
+    assert_eq!(cluster.checkpoints.len(), 4);
+    cluster.failing_checkpoints = 0;
+    cluster.run_until("the retry", |it| it.status(1).is_ready_for_downgrade);
+}
