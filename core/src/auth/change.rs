@@ -375,7 +375,13 @@ impl Rules {
             }
             _ => {
                 let after = permissions.partition_point(|known| known.key <= wanted.key);
-                permissions.insert(after, wanted.clone());
+                // A slice of a replayed entry would keep its whole WAL segment mapped forever.
+                let permission = Permission {
+                    perm_type: wanted.perm_type,
+                    key: Bytes::copy_from_slice(&wanted.key),
+                    range_end: Bytes::copy_from_slice(&wanted.range_end),
+                };
+                permissions.insert(after, permission);
             }
         }
         self.put_role(role);

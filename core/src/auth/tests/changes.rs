@@ -334,3 +334,13 @@ fn a_hashed_password_is_taken_wherever_go_takes_it() {
         assert_eq!(stored, hash.unwrap_or("hash"), "{base64:?}");
     }
 }
+
+#[test]
+fn a_granted_permission_keeps_no_slice_of_its_entry() {
+    let mut auth = enabled();
+    let request = grant("reader", Type::Read, b"from", b"to");
+    apply_all(&mut auth, &[add_role("reader")]);
+    apply(&mut auth, &request).unwrap();
+    let granted = request.auth_role_grant_permission.unwrap().perm.unwrap();
+    assert!(granted.key.is_unique() && granted.range_end.is_unique());
+}
