@@ -35,7 +35,7 @@ pub(super) enum Shown {
 }
 
 impl Shown {
-    fn of(self, record: Stored) -> KeyValue {
+    pub(super) fn of(self, record: Stored) -> KeyValue {
         match self {
             Self::Record => record.decode(),
             Self::Numbers => record.decode_numbers(),
@@ -52,8 +52,8 @@ pub struct Listing {
     pub more: bool,
     /// Keys in the range.
     pub count: i64,
-    rows: IntoIter<Stored>,
-    shown: Shown,
+    pub(super) rows: IntoIter<Stored>,
+    pub(super) shown: Shown,
     /// What [`Self::write`] has still to write, once that was measured.
     bytes: usize,
 }

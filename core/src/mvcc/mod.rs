@@ -40,6 +40,7 @@ mod restore;
 mod source;
 mod state;
 mod store;
+mod streaming;
 #[cfg(test)]
 mod tests;
 mod training;
@@ -61,6 +62,8 @@ pub(crate) use range::{has_filters, is_default_order};
 pub use restore::RestoreError;
 pub(crate) use source::Source;
 pub use store::{Store, WriteTxn};
+pub(crate) use streaming::Relocator;
+pub use streaming::{Canceled, StreamedListing};
 pub(crate) use view::StoredRow;
 pub use view::{Pin, View};
 

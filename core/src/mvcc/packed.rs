@@ -149,6 +149,11 @@ impl Stored {
         }
     }
 
+    /// Whether it keeps a file mapped.
+    pub(super) fn is_file_backed(&self) -> bool {
+        self.base.as_ref().is_some_and(|base| base.is_borrowed())
+    }
+
     /// Whether its value costs something.
     pub(super) fn is_packed(&self) -> bool {
         self.base.is_some()

@@ -16,6 +16,7 @@ use super::hurry::{Hurried, Hurry};
 use super::index::{Index, Place};
 use super::packed::Stored;
 use super::record::{self, Fields};
+use super::streaming::Registry;
 use crate::error::RequestError;
 
 /// Steps along keys or older rows that are made under one hold of the lock.
@@ -66,6 +67,8 @@ pub(super) struct Shared {
     pub(super) hurry: OnceLock<Hurry>,
     /// Revisions that are read for longer than one hold of the lock, each with its number of readers.
     pins: RwLock<BTreeMap<i64, usize>>,
+    /// Responses in progress that the relocator has not seen yet.
+    pub(super) streams: Registry,
     /// `State::revision`, for readers that need nothing else.
     revision: AtomicI64,
     /// `State::compacted`, likewise.
@@ -81,6 +84,7 @@ impl Shared {
             is_closed: AtomicBool::new(false),
             hurry: OnceLock::new(),
             pins: RwLock::default(),
+            streams: Registry::default(),
             revision,
             compacted,
         }

@@ -13,7 +13,7 @@ mod tests;
 
 use self::files::Files;
 use crate::disk::Disk;
-use crate::mvcc::{Loans, View};
+use crate::mvcc::{Loans, Relocator, View};
 use crate::wal;
 
 /// The newest of such values stay in memory, as all of them do in most stores.
@@ -34,6 +34,9 @@ pub struct Lender<D> {
     looks: u64,
     /// Whether it has read files since the last look.
     has_read: bool,
+    relocator: Relocator,
+    /// The newest `.snap` file, while responses are open. A change indicates a new checkpoint.
+    newest_snap: Option<String>,
 }
 
 impl<D: Disk> Lender<D> {
@@ -47,6 +50,8 @@ impl<D: Disk> Lender<D> {
             walk: None,
             looks: 0,
             has_read: false,
+            relocator: Relocator::new(view),
+            newest_snap: None,
         }
     }
 
@@ -59,6 +64,7 @@ impl<D: Disk> Lender<D> {
 
     /// Looks which files there are, and lets go of old ones. To be called a few times a second.
     pub fn look(&mut self) {
+        self.check_responses();
         if !self.is_wanted() && self.files.is_unused() {
             return;
         }
@@ -85,7 +91,21 @@ impl<D: Disk> Lender<D> {
         self.walk = walk.and_then(|(from, until)| loans.walk(from, until, &mut files.of_image()));
         let has_worked = has_lent || self.walk.is_some();
         self.has_read |= has_worked;
-        has_worked
+        if walk.is_some() && self.walk.is_none() {
+            self.relocator.on_store_moved();
+        }
+        self.relocator.step() || has_worked
+    }
+
+    fn check_responses(&mut self) {
+        let previous = self.newest_snap.take();
+        if !self.relocator.is_idle() {
+            self.newest_snap = self.files.newest_snap();
+            if previous.is_some() && previous != self.newest_snap {
+                self.relocator.on_checkpoint();
+            }
+        }
+        self.relocator.tick();
     }
 
     fn is_wanted(&self) -> bool {

@@ -16,7 +16,7 @@ use futures_util::stream::{Stream, StreamExt as _};
 use http::Response;
 use http_body::Frame;
 use prost::Message as _;
-use quorate_core::mvcc::Listing;
+use quorate_core::mvcc::{Canceled, Listing, StreamedListing};
 use quorate_proto::etcdserverpb as pb;
 use tonic::Status;
 use tonic::body::Body;
@@ -65,7 +65,7 @@ pub(super) enum Form {
 #[derive(Debug)]
 pub(super) struct Message {
     head: Vec<u8>,
-    rows: Listing,
+    rows: StreamedListing,
     tail: Vec<u8>,
 }
 
@@ -92,22 +92,25 @@ impl Message {
         head.append(&mut wrapper);
         front.encode(&mut head).expect("a buffer grows");
         let tail = back.encode_to_vec();
+        let rows = StreamedListing::new(rows);
         Ok(Self { head, rows, tail })
     }
 
     /// The next bytes; none if all were given.
-    fn next(&mut self) -> Option<Bytes> {
-        if self.head.is_empty() && self.rows.is_empty() && self.tail.is_empty() {
-            return None;
-        }
-        let left = self.head.len() + self.rows.encoded_len() + self.tail.len();
-        let mut piece = Vec::with_capacity(left.min(PIECE_BYTES + LAST_ROW_BYTES));
-        piece.append(&mut self.head);
-        self.rows.write(&mut piece, PIECE_BYTES);
-        if self.rows.is_empty() {
-            piece.append(&mut self.tail);
-        }
-        Some(piece.into())
+    fn next(&mut self) -> Result<Option<Bytes>, Canceled> {
+        self.rows.with_rows(|rows| {
+            if self.head.is_empty() && rows.is_empty() && self.tail.is_empty() {
+                return None;
+            }
+            let left = self.head.len() + rows.encoded_len() + self.tail.len();
+            let mut piece = Vec::with_capacity(left.min(PIECE_BYTES + LAST_ROW_BYTES));
+            piece.append(&mut self.head);
+            rows.write(&mut piece, PIECE_BYTES);
+            if rows.is_empty() {
+                piece.append(&mut self.tail);
+            }
+            Some(piece.into())
+        })
     }
 }
 
@@ -117,10 +120,10 @@ const DROPPED_ROWS_MAX: usize = 10_000;
 
 impl Drop for Message {
     fn drop(&mut self) {
-        if self.rows.len() > DROPPED_ROWS_MAX
+        if let Ok(rows) = self.rows.with_rows(std::mem::take)
+            && rows.len() > DROPPED_ROWS_MAX
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
-            let rows = std::mem::take(&mut self.rows);
             runtime.spawn_blocking(move || drop(rows));
         }
     }
@@ -176,10 +179,21 @@ impl http_body::Body for Pieces {
                 if turn::is_over(&this.event_loop, context) {
                     return Poll::Pending;
                 }
-                if let Some(piece) = message.next() {
-                    return Poll::Ready(Some(Ok(Frame::data(piece))));
+                match message.next() {
+                    Ok(Some(piece)) => {
+                        // Only a message with more pieces can come to wait for its client.
+                        if piece.len() >= PIECE_BYTES {
+                            message.rows.track(&this.event_loop.state().view);
+                        }
+                        return Poll::Ready(Some(Ok(Frame::data(piece))));
+                    }
+                    Ok(None) => this.current = None,
+                    Err(canceled) => {
+                        (this.current, this.messages) = (None, None);
+                        let failure = Status::unavailable(format!("quorate: {canceled}"));
+                        return Poll::Ready(Some(Ok(Frame::trailers(trailers(Some(&failure))))));
+                    }
                 }
-                this.current = None;
             }
             let Some(messages) = &mut this.messages else {
                 return Poll::Ready(None);
@@ -230,7 +244,8 @@ mod tests {
             let rows = store.view().list(&all).expect("it is legal");
             let header = Some(rows.header());
             let mut message = Message::new(Unmade { header, rows }, form).expect("it is short");
-            let pieces: Vec<_> = std::iter::from_fn(|| message.next()).collect();
+            let pieces: Vec<_> =
+                std::iter::from_fn(|| message.next().expect("not canceled")).collect();
             let longest = pieces.iter().map(Bytes::len).max();
             assert!(longest < Some(PIECE_BYTES + LAST_ROW_BYTES));
             let bytes = pieces.concat();

@@ -110,11 +110,16 @@ impl<D: Disk> Files<D> {
         OfImage(self.image.as_ref())
     }
 
-    /// `None` unless there is a new one.
-    fn open_image(&mut self) -> Option<()> {
+    /// The name of the newest `.snap` file, empty if there is none. `None` if the listing fails.
+    pub(super) fn newest_snap(&self) -> Option<String> {
         let names = self.disk.list(DIRECTORY).ok()?;
         let newest = names.into_iter().rfind(|name| snap::is_file_name(name));
-        let newest = newest.unwrap_or_default();
+        Some(newest.unwrap_or_default())
+    }
+
+    /// `None` unless there is a new one.
+    fn open_image(&mut self) -> Option<()> {
+        let newest = self.newest_snap()?;
         if self.snap.as_ref() == Some(&newest) {
             return None;
         }

@@ -1,5 +1,7 @@
 //! Where values lie, and that every answer stays the same.
 
+mod slow_readers;
+
 use bytes::Bytes;
 use prost::Message as _;
 use quorate_proto::etcdserverpb as pb;

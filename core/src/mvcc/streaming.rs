@@ -1,0 +1,270 @@
+//! Keeps slow readers from holding deleted files on disk.
+//!
+//! A [`Listing`] refers to file-backed values where they were when the range was read. If its
+//! client stalls, those references would keep a replaced checkpoint allocated, one per client. The
+//! [`Relocator`] therefore revisits every response that stays open:
+//!
+//! 1. A row that the store still has is replaced by the store's row, which is in a current file.
+//! 2. Rows that were compacted in the meantime are copied to memory, up to [`COPY_BYTES_MAX`].
+//! 3. Larger remainders may hold their files until the second checkpoint after the range was read.
+//!    Then they are copied too if the client is still reading. If not, the response is canceled.
+//!
+//! The bytes of a response never change, and a client that keeps reading always gets all of them.
+
+use std::sync::{Arc, RwLock, RwLockWriteGuard, Weak};
+
+use prost::Message as _;
+
+use super::View;
+use super::listing::{Listing, Shown};
+use super::packed::{self, Stored};
+use super::state::Shared;
+
+/// Compacted values that one response copies to memory without regard to its client's progress.
+const COPY_BYTES_MAX: usize = if cfg!(test) { 16 << 10 } else { 16 << 20 };
+
+/// Checkpoints after which a response must release its files. The first one only replaces the file
+/// that the response began with, so all stalled clients together hold one old checkpoint.
+const CHECKPOINTS_MAX: u32 = 2;
+
+/// Ticks without progress after which a client counts as stalled: ten seconds in the server.
+const STALLED_TICKS: u32 = 40;
+
+/// Ticks between two passes over a response. Most responses end before their first pass.
+const PASS_TICKS: u32 = 20;
+
+/// Rows per step. This bounds how long the response and the store are locked.
+const STEP_ROWS: usize = if cfg!(test) { 4 } else { 64 };
+
+/// A [`Listing`] that is being sent to a client, at the client's pace.
+#[derive(Debug)]
+pub struct StreamedListing {
+    rows: Arc<Rows>,
+    is_tracked: bool,
+}
+
+/// The unsent rows, or `None` once the response is canceled.
+type Rows = RwLock<Option<Listing>>;
+
+/// The client stopped reading while its response held deleted files.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "the response was canceled because the client stopped reading it and its revision has been \
+     compacted; retry the request"
+)]
+#[non_exhaustive]
+pub struct Canceled;
+
+impl StreamedListing {
+    /// Wraps rows that are about to be sent.
+    pub fn new(listing: Listing) -> Self {
+        Self {
+            rows: Arc::new(RwLock::new(Some(listing))),
+            is_tracked: false,
+        }
+    }
+
+    /// Runs `write` on the unsent rows.
+    pub fn with_rows<T>(&self, write: impl FnOnce(&mut Listing) -> T) -> Result<T, Canceled> {
+        lock(&self.rows).as_mut().map(write).ok_or(Canceled)
+    }
+
+    /// Registers the response with the store that it was read from. Call it before waiting for the
+    /// client; repeated calls do nothing.
+    pub fn track(&mut self, view: &View) {
+        if !std::mem::replace(&mut self.is_tracked, true) {
+            lock(&view.shared.streams.0).push(Arc::downgrade(&self.rows));
+        }
+    }
+}
+
+/// Passes newly tracked responses to the [`Relocator`], which empties it at every tick.
+#[derive(Debug, Default)]
+pub(super) struct Registry(RwLock<Vec<Weak<Rows>>>);
+
+/// Moves the rows of open responses out of old files, in small steps.
+#[derive(Debug)]
+pub(crate) struct Relocator {
+    shared: Arc<Shared>,
+    responses: Vec<Response>,
+}
+
+#[derive(Debug)]
+struct Response {
+    rows: Weak<Rows>,
+    /// Unsent rows at the last tick.
+    unsent: usize,
+    ticks: u32,
+    idle_ticks: u32,
+    /// Checkpoints since a pass last found all of its file-backed rows in the store.
+    checkpoints: u32,
+    /// Whether the last pass left compacted rows in their files.
+    holds_files: bool,
+    pass: Option<Pass>,
+}
+
+/// One pass over a response. It runs from the last row to the first, because the sender removes
+/// rows at the front.
+#[derive(Debug, Default)]
+struct Pass {
+    visited: usize,
+    /// Whether compacted rows are copied to memory, or only counted.
+    copies: bool,
+    compacted_bytes: usize,
+}
+
+impl Pass {
+    fn copying() -> Self {
+        Self {
+            copies: true,
+            ..Self::default()
+        }
+    }
+}
+
+impl Relocator {
+    pub(crate) fn new(view: &View) -> Self {
+        Self {
+            shared: Arc::clone(&view.shared),
+            responses: Vec::new(),
+        }
+    }
+
+    /// Whether no response was open at the last tick.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.responses.is_empty()
+    }
+
+    /// Checks the progress of every client. Call it a few times a second.
+    pub(crate) fn tick(&mut self) {
+        let tracked = std::mem::take(&mut *lock(&self.shared.streams.0));
+        self.responses
+            .extend(tracked.into_iter().map(Response::new));
+        self.responses
+            .retain_mut(|response| response.tick().is_some());
+    }
+
+    /// A new checkpoint has replaced the previous one.
+    pub(crate) fn on_checkpoint(&mut self) {
+        for response in &mut self.responses {
+            response.checkpoints += 1;
+        }
+    }
+
+    /// The store has moved its own rows to the newest checkpoint, so responses can follow.
+    pub(crate) fn on_store_moved(&mut self) {
+        for response in &mut self.responses {
+            response.pass.get_or_insert_default();
+        }
+    }
+
+    /// Visits a few rows of each response. Returns whether there is more to do before the next tick.
+    pub(crate) fn step(&mut self) -> bool {
+        let mut has_more = false;
+        for response in &mut self.responses {
+            response.pass = response.step(&self.shared);
+            has_more |= response.pass.is_some();
+        }
+        has_more
+    }
+}
+
+impl Response {
+    fn new(rows: Weak<Rows>) -> Self {
+        Self {
+            rows,
+            unsent: 0,
+            ticks: 0,
+            idle_ticks: 0,
+            checkpoints: 0,
+            holds_files: false,
+            pass: None,
+        }
+    }
+
+    /// Returns `None` once the response has ended.
+    fn tick(&mut self) -> Option<()> {
+        let rows = self.rows.upgrade()?;
+        let unsent = lock(&rows).as_ref()?.len();
+        let is_idle = std::mem::replace(&mut self.unsent, unsent) == unsent;
+        self.idle_ticks = if is_idle { self.idle_ticks + 1 } else { 0 };
+        self.ticks += 1;
+        if self.holds_files && self.checkpoints >= CHECKPOINTS_MAX {
+            if self.idle_ticks >= STALLED_TICKS {
+                // Freeing the rows can take long, so it happens after the lock is released.
+                let canceled = lock(&rows).take();
+                drop(canceled);
+                return None;
+            }
+            if !is_idle {
+                (self.pass, self.holds_files) = (Some(Pass::copying()), false);
+            }
+        }
+        if self.ticks.is_multiple_of(PASS_TICKS) {
+            self.pass.get_or_insert_default();
+        }
+        Some(())
+    }
+
+    /// Advances the current pass, and returns the pass to continue with.
+    fn step(&mut self, shared: &Shared) -> Option<Pass> {
+        let mut pass = self.pass.take()?;
+        let rows = self.rows.upgrade()?;
+        let (shown, file_backed) = {
+            let guard = lock(&rows);
+            let listing = guard.as_ref()?;
+            let unsent = listing.rows.as_slice().iter().rev().enumerate();
+            let next = unsent.skip(pass.visited).take(STEP_ROWS);
+            if next.len() == 0 {
+                return self.end_pass(&pass);
+            }
+            let next = next.filter(|(_, row)| row.is_file_backed());
+            let next: Vec<_> = next.map(|(at, row)| (at, row.clone())).collect();
+            (listing.shown, next)
+        };
+        pass.visited += STEP_ROWS;
+        for (from_end, row) in &file_backed {
+            let Some(relocated) = relocate(shared, row, shown, pass.copies) else {
+                pass.compacted_bytes += row.record_len();
+                continue;
+            };
+            let mut guard = lock(&rows);
+            let unsent = guard.as_mut()?.rows.as_mut_slice();
+            if let Some(slot) = unsent.iter_mut().nth_back(*from_end) {
+                *slot = relocated;
+            }
+        }
+        Some(pass)
+    }
+
+    fn end_pass(&mut self, pass: &Pass) -> Option<Pass> {
+        self.holds_files = pass.compacted_bytes > COPY_BYTES_MAX;
+        if pass.compacted_bytes == 0 {
+            self.checkpoints = 0;
+            return None;
+        }
+        (!self.holds_files).then(Pass::copying)
+    }
+}
+
+/// An equivalent of `row` that holds no file that the store has released. Returns `None` for a
+/// compacted row unless `copies` is set.
+fn relocate(shared: &Shared, row: &Stored, shown: Shown, copies: bool) -> Option<Stored> {
+    let in_memory = |bytes| Stored { bytes, base: None };
+    if shown != Shown::Record {
+        return Some(in_memory(shown.of(row.clone()).encode_to_vec().into()));
+    }
+    let modified = |row: &Stored| packed::fields(&row.bytes, row.is_packed()).modified;
+    let current = {
+        let state = shared.read();
+        state.find(row.key(), modified(row).max(state.compacted))
+    };
+    // A key and a revision identify a record. The checksum only guards against a bug.
+    let identity = |row: &Stored| (modified(row), row.record_len(), row.append_checksum(0));
+    let current = current.filter(|current| identity(current) == identity(row));
+    current.or_else(|| copies.then(|| in_memory(row.clone().open())))
+}
+
+fn lock<T>(lock: &RwLock<T>) -> RwLockWriteGuard<'_, T> {
+    lock.write().expect("a panic ends the process")
+}
