@@ -7,35 +7,39 @@
 //! <data directory>      flock by MmapDisk            excludes a second quorate
 //!   member/snap/db      flock by MmapDisk, moved     excludes etcd, which waits for this lock before it looks at
 //!                       along when it is replaced    anything else
+//!   --wal-dir           flock by MmapDisk            excludes a second quorate
 //!   member/wal/*.wal    OFD lock by each open file   excludes etcd, which fails on this lock
 //! ```
 
+mod directories;
 mod mapped;
+mod mappings;
 mod shrinking;
+pub(crate) mod space;
 pub(crate) mod unreadable;
 mod zeros;
 
-use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
+use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, ErrorKind};
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use bytes::Bytes;
-use memmap2::Mmap;
+use quorate_core::checkpoint;
 use quorate_core::disk::{Content, Disk, DiskError, DiskErrorKind, DiskFile};
 
 pub use self::mapped::Mapped;
+use self::mappings::Mapping;
 use self::zeros::Placement;
 use crate::vitals::Activity;
 
 /// The file that etcd locks first.
 const DATABASE: &str = "member/snap/db";
 
-/// etcd's modes: no other user reads a key.
+/// etcd's mode: no other user reads a key.
 const FILE_MODE: u32 = 0o600;
-const DIRECTORY_MODE: u32 = 0o700;
 
 /// A data directory, held by this process. Clones are handles to the same one.
 #[derive(Clone, Debug)]
@@ -50,7 +54,9 @@ pub struct MmapDisk {
 struct Held {
     root: PathBuf,
     /// The lock on the directory itself; held until the last handle goes.
-    _directory: File,
+    directory: File,
+    /// The lock on the WAL directory, if that is a separate one.
+    wal_directory: OnceLock<File>,
     /// The lock on the database file, if there is one.
     database: Mutex<Option<File>>,
 }
@@ -60,14 +66,8 @@ impl MmapDisk {
     /// while another quorate or an etcd has it.
     pub fn open(root: impl Into<PathBuf>) -> Result<Self, DiskError> {
         let root = root.into();
-        let is_new = !root.exists();
-        make_directories(&root).map_err(|error| failed("make directory", "", &error))?;
-        if is_new && let Ok(whole) = std::path::absolute(&root) {
-            // Its name must be as durable as what will lie in it.
-            let parent = whole.parent().unwrap_or(&whole);
-            let synced = File::open(parent).and_then(|file| file.sync_all());
-            synced.map_err(|error| failed("sync the parent of", "", &error))?;
-        }
+        directories::create_all(&root, true)
+            .map_err(|error| failed("make directory", &root.to_string_lossy(), &error))?;
         let directory = File::open(&root).map_err(|error| failed("open", "", &error))?;
         lock_whole(&directory, root.to_string_lossy().as_ref())?;
         let database = match open_to_lock(&root.join(DATABASE)) {
@@ -80,7 +80,8 @@ impl MmapDisk {
         };
         let held = Held {
             root,
-            _directory: directory,
+            directory,
+            wal_directory: OnceLock::new(),
             database: Mutex::new(database),
         };
         Ok(Self {
@@ -108,9 +109,25 @@ impl MmapDisk {
         &self.held.root
     }
 
+    /// Locks the directory that `--wal-dir` names, so that two members cannot share it.
+    pub(crate) fn lock_wal_directory(&self, path: &str) -> Result<(), DiskError> {
+        let failed = |error: io::Error| failed("open", path, &error);
+        let directory = File::open(self.full(path)).map_err(failed)?;
+        let id = |file: &File| {
+            file.metadata()
+                .map(|it| (it.dev(), it.ino()))
+                .map_err(failed)
+        };
+        if id(&directory)? != id(&self.held.directory)? {
+            lock_whole(&directory, path)?;
+            self.held.wal_directory.get_or_init(|| directory);
+        }
+        Ok(())
+    }
+
     fn full(&self, path: &str) -> PathBuf {
         debug_assert!(
-            path.split('/').all(|part| part != ".."),
+            path.starts_with('/') || path.split('/').all(|part| part != ".."),
             "{path} leads out of the data directory"
         );
         if path.is_empty() {
@@ -147,7 +164,7 @@ impl Disk for MmapDisk {
     }
 
     fn make_directory(&mut self, directory: &str) -> Result<(), DiskError> {
-        make_directories(&self.full(directory))
+        directories::create_all(&self.full(directory), self.syncs)
             .map_err(|error| failed("make directory", directory, &error))
     }
 
@@ -175,11 +192,13 @@ impl Disk for MmapDisk {
             syncs: self.syncs,
             activity: self.activity.clone(),
         };
-        file.lock()?;
-        if let Err(error) = file.extend(length) {
+        if let Err(error) = file
+            .lock()
+            .and_then(|()| file.extend(length).map_err(failed))
+        {
             // Not half a file in the way, least of all on a full disk. It matters little if this fails too.
             let _ = std::fs::remove_file(&full);
-            return Err(failed(error));
+            return Err(error);
         }
         Ok(file)
     }
@@ -246,6 +265,10 @@ impl Disk for MmapDisk {
         let synced = File::open(self.full(directory)).and_then(|file| file.sync_all());
         synced.map_err(|error| failed("sync", directory, &error))
     }
+
+    fn wait_for_space(&mut self, retries: u32) -> bool {
+        space::wait(retries)
+    }
 }
 
 /// An open file of an [`MmapDisk`].
@@ -273,12 +296,7 @@ impl DiskFile for MmapFile {
         if self.length == 0 {
             return Ok(Bytes::new()); // There is no map of nothing.
         }
-        // SAFETY: A map is sound as long as nothing changes the mapped bytes under a reference to them, or cuts the
-        // file. Other processes are kept away by the locks. This process never cuts a file while a map of it is in
-        // use, replaces files by new ones instead of truncating them, and writes only behind what has been written:
-        // the log slices a map to its written part before it looks at a byte, and images are read-only.
-        let map =
-            unsafe { Mmap::map(&self.file) }.map_err(|error| failed("map", &self.path, &error))?;
+        let map = Mapping::new(&self.file).map_err(|error| failed("map", &self.path, &error))?;
         Ok(Bytes::from_owner(map))
     }
 
@@ -291,7 +309,8 @@ impl DiskFile for MmapFile {
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
         let (end, zeros) = (offset + bytes.len() as u64, self.zeros_from..self.length);
         self.zeros_from = self.zeros_from.max(end);
-        zeros::write(&self.file, offset, bytes, zeros)
+        self.check_reserve(end)
+            .and_then(|()| zeros::write(&self.file, offset, bytes, zeros))
             .map_err(|error| failed("write", &self.path, &error))?;
         self.length = self.length.max(end);
         Ok(())
@@ -328,9 +347,23 @@ impl MmapFile {
         Ok(())
     }
 
+    /// Keeps a checkpoint or snapshot that grows to `end` from filling the disk. Small ones are
+    /// exempt: they take little, and writing one may free whole segments.
+    fn check_reserve(&self, end: u64) -> io::Result<()> {
+        let reserve = space::CHECKPOINT_RESERVE_BYTES;
+        if end > self.length.max(reserve / 8) && self.path.starts_with(checkpoint::DIRECTORY) {
+            return space::check(&self.file, end - self.length, reserve);
+        }
+        Ok(())
+    }
+
     /// Takes etcd's lock on a segment of the log, which ends with the file.
     fn lock(&self) -> Result<(), DiskError> {
-        if !self.path.ends_with(".wal") {
+        // A new segment is created under a temporary name, and keeps its lock when it is renamed.
+        if ![".wal", "/0.tmp", "/1.tmp"]
+            .iter()
+            .any(|end| self.path.ends_with(end))
+        {
             return Ok(());
         }
         match lock_segment(&self.file) {
@@ -341,13 +374,6 @@ impl MmapFile {
             Err(error) => Err(failed("lock", &self.path, &error)),
         }
     }
-}
-
-fn make_directories(path: &Path) -> io::Result<()> {
-    DirBuilder::new()
-        .recursive(true)
-        .mode(DIRECTORY_MODE)
-        .create(path)
 }
 
 /// Opens a file for the sake of its lock. NFSv4 gives an exclusive one only with the right to write; a file that no

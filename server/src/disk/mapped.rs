@@ -5,9 +5,10 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use memmap2::{Advice, Mmap, UncheckedAdvice};
+use memmap2::{Advice, UncheckedAdvice};
 use quorate_core::disk::Content;
 
+use super::mappings::Mapping;
 use super::shrinking;
 
 /// Only of a longer file, as no segment of the log is, a descriptor is kept to free it in steps: there may be hundreds.
@@ -17,7 +18,7 @@ const SMALL_BYTES: u64 = if cfg!(test) { 8192 } else { 128 << 20 };
 #[derive(Clone, Debug)]
 pub struct Mapped {
     /// There is no map of nothing.
-    map: Option<Arc<Mmap>>,
+    map: Option<Arc<Mapping>>,
     /// Dropped after the map, since a file that is mapped does not shrink.
     _file: Option<Arc<Closing>>,
 }
@@ -44,9 +45,7 @@ impl Mapped {
     pub fn new(file: &File) -> io::Result<Self> {
         let map = match file.metadata()?.len() {
             0 => None,
-            // SAFETY: As for [`super::MmapFile::read`]; the caller holds a lock that a writer of such a file would have to
-            // take, and a backup is not changed while it is restored.
-            _ => Some(Arc::new(unsafe { Mmap::map(file) }?)),
+            _ => Some(Arc::new(Mapping::new(file)?)),
         };
         Ok(Self { map, _file: None })
     }
@@ -153,6 +152,7 @@ mod tests {
         let seen = options.read(true).custom_flags(libc::O_PATH).open(&path);
         let seen = seen.expect("it is there");
         let length_now = || seen.metadata().expect("it is open").len();
+        let can_shrink = shrinking::has_reliable_leases(&file);
         let content = Mapped::lasting(file).expect("it is a file");
         let value = content.into_content(|| {}).bytes().slice(70_000..);
         drop(path);
@@ -160,7 +160,7 @@ mod tests {
         assert!(value == bytes[70_000..]);
         drop(value);
         let end = Instant::now() + Duration::from_secs(60);
-        while length_now() > SMALL_BYTES {
+        while can_shrink && length_now() > SMALL_BYTES {
             assert!(Instant::now() < end, "it is as long as it was");
             std::thread::sleep(Duration::from_millis(1));
         }

@@ -11,6 +11,8 @@ use std::time::Instant;
 
 use tracing::debug;
 
+use super::mappings::Claim;
+
 /// A device has done with so much in some two milliseconds.
 const STEP_BYTES: u64 = if cfg!(test) { 4096 } else { 16 << 20 };
 
@@ -30,7 +32,10 @@ pub(super) fn shrink(file: &File) {
     let Ok(metadata) = file.metadata() else {
         return;
     };
-    if metadata.nlink() > 0 || !is_alone(file) {
+    let Some(_claim) = Claim::exclusive(file) else {
+        return;
+    };
+    if metadata.nlink() > 0 || !has_reliable_leases(file) || !is_alone(file) {
         return;
     }
     let mut length = metadata.len();
@@ -42,6 +47,24 @@ pub(super) fn shrink(file: &File) {
         }
         thread::sleep(began.elapsed());
     }
+}
+
+/// Whether a lease on this file system accounts for every user of a file. On a stacked or network
+/// file system, such as overlayfs, FUSE or NFS, others can use the underlying file unnoticed.
+#[cfg(target_os = "linux")]
+pub(super) fn has_reliable_leases(file: &File) -> bool {
+    const EXT4: u32 = 0xef53;
+    const XFS: u32 = 0x5846_5342;
+    const BTRFS: u32 = 0x9123_683e;
+    const F2FS: u32 = 0xf2f5_2010;
+    const TMPFS: u32 = 0x0102_1994;
+    let kind = rustix::fs::fstatfs(file).map(|system| system.f_type as u32);
+    matches!(kind, Ok(EXT4 | XFS | BTRFS | F2FS | TMPFS))
+}
+
+#[cfg(not(target_os = "linux"))]
+pub(super) fn has_reliable_leases(_: &File) -> bool {
+    false
 }
 
 /// Whether no other descriptor and no map of it exists, in any process: the system gives a lease on nothing else.
@@ -87,7 +110,9 @@ mod tests {
 
     #[test]
     fn a_file_that_nobody_sees_any_more_goes_in_steps() {
-        assert_eq!(length_after(|_| ()).0, STEP_BYTES);
+        let can_shrink = has_reliable_leases(&tempfile::tempfile().expect("there is room"));
+        let expected = if can_shrink { STEP_BYTES } else { LENGTH };
+        assert_eq!(length_after(|_| ()).0, expected);
     }
 
     #[test]

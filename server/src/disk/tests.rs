@@ -1,7 +1,5 @@
 //! What the real disk promises, on real files.
 
-use std::os::unix::fs::MetadataExt;
-
 use quorate_core::boundary::Write;
 use quorate_core::checkpoint::bolt::MemoryFile;
 use quorate_core::checkpoint::{self, Contents, MemberRecord};
@@ -247,6 +245,10 @@ fn a_log_is_written_and_recovered_on_real_files() {
         }
     }
     assert!(wal.segment_count() > 5);
+    for name in disk.list("member/wal").unwrap() {
+        let error = disk.open(&format!("member/wal/{name}")).unwrap_err();
+        assert_eq!(error.kind, DiskErrorKind::Locked, "{name}");
+    }
     assert_eq!(
         wal.read_entries(Index(50), Index(51), u64::MAX).unwrap(),
         [entry(50), entry(51)]

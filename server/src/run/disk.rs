@@ -1,23 +1,25 @@
 //! The disk of a member, before anything is read from it.
 
+use std::path::PathBuf;
+
 #[cfg(not(madsim))]
-use quorate_core::replica;
+use quorate_core::disk::{Disk as _, DiskError, DiskErrorKind};
 use quorate_core::wal;
+#[cfg(not(madsim))]
+use quorate_core::{checkpoint, replica};
 #[cfg(not(madsim))]
 use tracing::warn;
 
 use crate::config::Config;
+#[cfg(not(madsim))]
+use crate::disk::MmapDisk;
 use crate::member::Tuning;
 use crate::start_error::StartError;
 #[cfg(not(madsim))]
 use crate::vitals::Activity;
 
 #[cfg(not(madsim))]
-pub(super) fn open_disk(
-    config: &Config,
-    activity: Activity,
-) -> Result<crate::disk::MmapDisk, StartError> {
-    use quorate_core::disk::{DiskError, DiskErrorKind};
+pub(super) fn open_disk(config: &Config, activity: Activity) -> Result<MmapDisk, StartError> {
     let refused = |error: DiskError| StartError::DataDirectory {
         path: config.data_dir.clone(),
         error: match error.kind {
@@ -25,7 +27,7 @@ pub(super) fn open_disk(
             _ => error.to_string(),
         },
     };
-    let disk = crate::disk::MmapDisk::open(&config.data_dir).map_err(refused)?;
+    let disk = MmapDisk::open(&config.data_dir).map_err(refused)?;
     let mut disk = disk.noting(activity);
     if config.unsafe_no_fsync {
         warn!(
@@ -33,8 +35,49 @@ pub(super) fn open_disk(
         );
         disk = disk.without_syncs();
     }
+    // First, because leftovers may be what keeps the disk full.
+    checkpoint::remove_temporary_files(&mut disk).map_err(refused)?;
     replica::prepare(&mut disk).map_err(refused)?;
+    if let Some(path) = &config.dedicated_wal_dir {
+        let options = log_options(config, Tuning::default())?;
+        open_wal_directory(&mut disk, &options).map_err(|error| StartError::DataDirectory {
+            path: config.data_dir.clone(),
+            error: format!("--wal-dir {}: {error}", path.display()),
+        })?;
+    }
     Ok(disk)
+}
+
+/// Creates and locks the directory that `--wal-dir` names.
+#[cfg(not(madsim))]
+fn open_wal_directory(disk: &mut MmapDisk, options: &wal::Options) -> Result<(), String> {
+    let has_wal = |options| wal::exists(disk, options).map_err(|error| error.to_string());
+    let default = wal::Options::default();
+    // Without these checks a mistyped flag or a missing volume could start an empty member.
+    if !has_wal(options)? {
+        if has_wal(&default)? {
+            return Err(format!(
+                "it holds no WAL, but {} does; move the *.wal files there, or omit the flag",
+                disk.root().join(&default.directory).display()
+            ));
+        }
+        if disk.root().join(checkpoint::DATABASE).exists() {
+            return Err(format!(
+                "it holds no WAL, but {} exists; check the path, and that its volume is mounted",
+                checkpoint::DATABASE
+            ));
+        }
+    }
+    let directory = &options.directory;
+    let opened = disk
+        .make_directory(directory)
+        .and_then(|()| disk.lock_wal_directory(directory));
+    opened.map_err(|error| match error.kind {
+        DiskErrorKind::Locked => {
+            "it is in use by another process; each member needs its own".into()
+        }
+        _ => error.message,
+    })
 }
 
 /// The log lies in the data directory unless `--wal-dir` says otherwise.
@@ -45,7 +88,8 @@ pub(super) fn log_options(config: &Config, tuning: Tuning) -> Result<wal::Option
             ..wal::Options::default()
         });
     };
-    let absolute = std::path::absolute(directory)?;
+    // Collecting the components drops a trailing slash.
+    let absolute: PathBuf = std::path::absolute(directory)?.components().collect();
     let directory = absolute.to_str().ok_or_else(|| StartError::DataDirectory {
         path: absolute.clone(),
         error: "its name is not UTF-8".to_owned(),

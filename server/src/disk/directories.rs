@@ -1,0 +1,46 @@
+//! Creates directories durably, however their paths are spelled.
+
+use std::fs::{DirBuilder, File};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+
+/// etcd's mode: no other user can read a key.
+const MODE: u32 = 0o700;
+
+/// Creates `path` and its missing parents. With `syncs`, each new name is made durable. A directory
+/// that exists is left alone, so its parent may be read-only or unreadable.
+pub(super) fn create_all(path: &Path, syncs: bool) -> io::Result<()> {
+    if path.is_dir() {
+        return Ok(());
+    }
+    let mut directory = PathBuf::from(".");
+    for component in path.components() {
+        let parent = directory.clone();
+        directory.push(component);
+        if directory.is_dir() {
+            continue;
+        }
+        match DirBuilder::new().mode(MODE).create(&directory) {
+            Ok(()) if syncs => File::open(parent)?.sync_all()?,
+            Err(error) if !directory.is_dir() => return Err(explain(&directory, &error)),
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+fn explain(path: &Path, error: &io::Error) -> io::Error {
+    let name = path.strip_prefix(".").unwrap_or(path).display();
+    let message = match std::fs::read_link(path) {
+        // Creating the target could put an empty member where a volume should have been mounted.
+        Ok(target) if !path.exists() => format!(
+            "{name} is a symbolic link to {}, which does not exist or is not accessible; mount or \
+             create that directory",
+            target.display()
+        ),
+        _ if error.kind() == ErrorKind::AlreadyExists => format!("{name} is not a directory"),
+        _ => format!("cannot create {name}: {error}"),
+    };
+    io::Error::new(error.kind(), message)
+}

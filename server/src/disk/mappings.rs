@@ -1,0 +1,133 @@
+//! Tracks which files this process has mapped, so that it never truncates one of them.
+//!
+//! Touching a mapped page beyond the end of its file raises `SIGBUS`. The kernel cannot be asked
+//! instead: on overlayfs a mapping refers to the underlying file, where a lease does not see it.
+//! Every mapping of a data file must therefore be a [`Mapping`].
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, ErrorKind};
+use std::ops::Deref;
+use std::os::unix::fs::MetadataExt as _;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use memmap2::Mmap;
+
+/// Device and inode number.
+type FileId = (u64, u64);
+
+/// Global, because the same file can be reached through any number of paths and handles.
+static USES: Mutex<BTreeMap<FileId, Use>> = Mutex::new(BTreeMap::new());
+
+#[derive(Debug)]
+enum Use {
+    Mappings(usize),
+    Truncation,
+}
+
+/// A read-only mapping of a whole file.
+#[derive(Debug)]
+pub(super) struct Mapping {
+    map: Mmap,
+    /// Declared last, so that it is released after the file is unmapped.
+    _claim: Claim,
+}
+
+impl Mapping {
+    pub(super) fn new(file: &File) -> io::Result<Self> {
+        let claim = Claim::shared(file)?;
+        // SAFETY: A mapping is sound as long as the file is not truncated and the bytes that are
+        // read do not change. The claim keeps this process from truncating a replaced file, and
+        // the file locks keep other processes away. Checkpoints and backups are immutable. WAL
+        // segments are append-only, and their readers look only at the part that is written.
+        let map = unsafe { Mmap::map(file) }?;
+        Ok(Self { map, _claim: claim })
+    }
+}
+
+impl Deref for Mapping {
+    type Target = Mmap;
+
+    fn deref(&self) -> &Mmap {
+        &self.map
+    }
+}
+
+impl AsRef<[u8]> for Mapping {
+    fn as_ref(&self) -> &[u8] {
+        &self.map
+    }
+}
+
+/// Permission to map a file, or to truncate it. The two exclude each other.
+#[derive(Debug)]
+pub(super) struct Claim(FileId);
+
+impl Claim {
+    /// Permission to truncate `file`, unless this process maps it or truncates it already.
+    pub(super) fn exclusive(file: &File) -> Option<Self> {
+        let id = id_of(file).ok()?;
+        let mut uses = uses();
+        if uses.contains_key(&id) {
+            return None;
+        }
+        uses.insert(id, Use::Truncation);
+        Some(Self(id))
+    }
+
+    fn shared(file: &File) -> io::Result<Self> {
+        let id = id_of(file)?;
+        match uses().entry(id).or_insert(Use::Mappings(0)) {
+            Use::Mappings(count) => *count += 1,
+            Use::Truncation => return Err(io::Error::new(ErrorKind::NotFound, "it was deleted")),
+        }
+        Ok(Self(id))
+    }
+}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        let mut uses = uses();
+        match uses.get_mut(&self.0) {
+            Some(Use::Mappings(count)) if *count > 1 => *count -= 1,
+            _ => drop(uses.remove(&self.0)),
+        }
+    }
+}
+
+fn id_of(file: &File) -> io::Result<FileId> {
+    let metadata = file.metadata()?;
+    Ok((metadata.dev(), metadata.ino()))
+}
+
+fn uses() -> MutexGuard<'static, BTreeMap<FileId, Use>> {
+    USES.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_core::disk::{Disk as _, DiskFile as _};
+
+    use super::*;
+    use crate::disk::MmapDisk;
+
+    #[test]
+    fn a_file_cannot_be_truncated_while_any_mapping_of_it_exists() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut disk = MmapDisk::open(directory.path()).unwrap();
+        let created = disk.create("file", 100).unwrap();
+        let file = File::open(directory.path().join("file")).unwrap();
+        let mut slices = vec![
+            created.read().unwrap().slice(..1),
+            created.content().unwrap().bytes().slice(..1),
+            disk.map("file").unwrap().bytes().slice(..1),
+        ];
+        while let Some(_slice) = slices.pop() {
+            assert!(Claim::exclusive(&file).is_none());
+        }
+        let truncation = Claim::exclusive(&file).expect("nothing maps it");
+        assert!(disk.map("file").is_err());
+        drop(truncation);
+        disk.map("file").unwrap();
+    }
+}
