@@ -325,7 +325,7 @@ impl Driver {
         };
         let packing = Arc::new(Queue::default());
         node.view().set_hurry(HURRY);
-        let packer = Packing::new(&node.view(), disk.clone());
+        let packer = Packing::new(&node.view(), disk.clone(), replica.wal_options().clone());
         let consensus = Consensus::new(node, dealer.parts.clock, Arc::clone(&state), exits);
         let (of_log, shown) = (Arc::clone(&inbox), Arc::clone(&state));
         let writer = log_writer::Writer::new(replica, disk.clone(), of_log, shown, links.copies);

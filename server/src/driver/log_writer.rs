@@ -58,6 +58,7 @@ impl<D: SharedDisk> Worker for Writer<D> {
         if let Err(error) = self.replica.close() {
             give_up(&error);
         }
+        self.segments.close();
     }
 }
 
@@ -110,7 +111,10 @@ impl<D: SharedDisk> Writer<D> {
             self.segments.remove(purge);
         }
         while let Some(segment) = self.segments.take() {
-            self.replica.supply_segment(segment);
+            match segment {
+                Ok(file) => self.replica.supply_segment(file),
+                Err(_) => self.replica.on_segment_failed(),
+            }
         }
         self.order_segment();
         Ok(())
@@ -205,6 +209,10 @@ mod tests {
             })]);
             let is_left_to_order = writer.replica.needs_segment().is_some();
             assert_eq!(is_left_to_order, leader.is_none());
+            writer.end();
+            let names = std::fs::read_dir(directory.path().join("member/wal"));
+            let names = names.expect("it exists").count();
+            assert_eq!(names, 1, "a clean stop leaves no preallocated segment");
         }
     }
 }

@@ -23,9 +23,9 @@ pub(crate) struct Packing<D> {
 }
 
 impl<D: SharedDisk> Packing<D> {
-    pub(crate) fn new(view: &View, disk: D) -> Self {
+    pub(crate) fn new(view: &View, disk: D, wal: wal::Options) -> Self {
         let mut packer = view.packer();
-        let mut lender = Lender::new(view, disk, wal::Options::default());
+        let mut lender = Lender::new(view, disk, wal);
         // Simulated members hold little, all of which is to be packed or lent at some time.
         if cfg!(madsim) {
             (packer, lender) = (packer.picky(), lender.eager());

@@ -3,7 +3,7 @@
 //!
 //! In a member's process that is a thread; under madsim, where no disk takes time, it is done at once.
 
-use quorate_core::disk::Disk;
+use quorate_core::disk::{Disk, DiskError};
 use quorate_core::wal::{Purge, SegmentOrder};
 use tracing::warn;
 
@@ -16,11 +16,24 @@ use super::stepwise::{Stepwise, StepwiseFile};
 use crate::host::SharedDisk;
 
 /// A file of zeros; without one the log makes its own.
-fn prepare<D: SharedDisk>(disk: &mut Stepwise<D>, order: &SegmentOrder) -> Option<D::File> {
+fn prepare<D: SharedDisk>(
+    disk: &mut Stepwise<D>,
+    order: &SegmentOrder,
+) -> Result<D::File, DiskError> {
     // The log tries again itself when it must, and then fails for good.
     let made = order.make(disk).map(StepwiseFile::into_inner);
-    made.inspect_err(|error| warn!(error = %error, "cannot prepare a log segment"))
-        .ok()
+    if let Some(error) = made.as_ref().err().filter(|_| !disk.cancel.is_set()) {
+        warn!(error = %error, "cannot prepare a log segment");
+    }
+    made
+}
+
+/// Removes the preallocated segment at shutdown, if the WAL has not used it.
+fn remove_spare(disk: &mut impl Disk, path: Option<&str>) {
+    if let Some(path) = path {
+        // If this fails, the next start removes the file.
+        let _ = disk.remove(path);
+    }
 }
 
 /// Removes the next segment. A log whose files do not go as they should is not to be written on.
@@ -34,12 +47,15 @@ fn remove_one<F>(disk: &mut impl Disk, purge: &mut Purge<F>) {
 mod beside {
     use std::collections::VecDeque;
     use std::sync::mpsc::{Receiver, RecvTimeoutError, SendError, Sender, channel};
+    use std::thread::JoinHandle;
     use std::time::{Duration, Instant};
 
+    use quorate_core::disk::DiskError;
     use quorate_core::wal::{Purge, SegmentOrder};
     use tracing::warn;
 
-    use super::{Stepwise, prepare, remove_one};
+    use super::{Stepwise, prepare, remove_one, remove_spare};
+    use crate::driver::stepwise::Cancel;
     use crate::host::SharedDisk;
 
     /// The thread that prepares and removes segments; it ends when this is dropped.
@@ -47,7 +63,11 @@ mod beside {
     pub(crate) struct Segments<D: SharedDisk> {
         disk: D,
         orders: Sender<Order<D::File>>,
-        made: Receiver<D::File>,
+        made: Receiver<Result<D::File, DiskError>>,
+        /// The path of the last order.
+        spare: Option<String>,
+        cancel: Cancel,
+        thread: Option<JoinHandle<()>>,
     }
 
     #[derive(Debug)]
@@ -106,28 +126,45 @@ mod beside {
         pub(crate) fn start(disk: D) -> Self {
             let mut own = disk.clone();
             let mut stepwise = Stepwise::new(disk.clone());
+            let cancel = stepwise.cancel.clone();
             let (orders, coming) = channel();
             let (maker, made) = channel();
             let thread = std::thread::Builder::new().name("segments".to_owned());
             let thread = thread.spawn(move || {
                 let mut orders = Orders::new(coming);
                 while let Some(order) = orders.next(|purge| remove_one(&mut own, purge)) {
-                    if let Some(file) = prepare(&mut stepwise, &order)
-                        && maker.send(file).is_err()
-                    {
+                    if maker.send(prepare(&mut stepwise, &order)).is_err() {
                         return;
                     }
                 }
             });
-            if let Err(error) = thread {
+            if let Err(error) = &thread {
                 // The log then makes its segments itself.
                 warn!(error = %error, "cannot start the thread that prepares log segments");
             }
-            Self { disk, orders, made }
+            Self {
+                disk,
+                orders,
+                made,
+                spare: None,
+                cancel,
+                thread: thread.ok(),
+            }
+        }
+
+        /// Finishes the pending removals, and removes the preallocated segment.
+        pub(crate) fn close(mut self) {
+            self.cancel.set();
+            drop(self.orders);
+            if let Some(thread) = self.thread {
+                thread.join().expect("a panic ends the process");
+            }
+            remove_spare(&mut self.disk, self.spare.as_deref());
         }
 
         /// Has a segment prepared.
         pub(crate) fn order(&mut self, order: SegmentOrder) {
+            self.spare = Some(order.path.clone());
             // Without the thread the log makes its own.
             let _ = self.orders.send(Order::Make(order));
         }
@@ -143,8 +180,8 @@ mod beside {
             }
         }
 
-        /// A segment that is ready.
-        pub(crate) fn take(&mut self) -> Option<D::File> {
+        /// The outcome of an order, once it is known.
+        pub(crate) fn take(&mut self) -> Option<Result<D::File, DiskError>> {
             self.made.try_recv().ok()
         }
     }
@@ -152,27 +189,40 @@ mod beside {
 
 #[cfg(madsim)]
 mod at_once {
+    use quorate_core::disk::DiskError;
     use quorate_core::wal::{Purge, SegmentOrder};
 
-    use super::{Stepwise, prepare, remove_one};
+    use super::{Stepwise, prepare, remove_one, remove_spare};
     use crate::host::SharedDisk;
 
     /// The segment that was prepared last.
     #[derive(Debug)]
     pub(crate) struct Segments<D: SharedDisk> {
         disk: Stepwise<D>,
-        made: Option<D::File>,
+        made: Option<Result<D::File, DiskError>>,
+        /// The path of the last order.
+        spare: Option<String>,
     }
 
     impl<D: SharedDisk> Segments<D> {
         pub(crate) fn start(disk: D) -> Self {
             let disk = Stepwise::new(disk);
-            Self { disk, made: None }
+            Self {
+                disk,
+                made: None,
+                spare: None,
+            }
+        }
+
+        /// Removes the preallocated segment.
+        pub(crate) fn close(mut self) {
+            remove_spare(&mut self.disk, self.spare.as_deref());
         }
 
         /// Has a segment prepared.
         pub(crate) fn order(&mut self, order: SegmentOrder) {
-            self.made = prepare(&mut self.disk, &order);
+            self.made = Some(prepare(&mut self.disk, &order));
+            self.spare = Some(order.path);
         }
 
         /// Has segments removed.
@@ -182,8 +232,8 @@ mod at_once {
             }
         }
 
-        /// A segment that is ready.
-        pub(crate) fn take(&mut self) -> Option<D::File> {
+        /// The outcome of an order, once it is known.
+        pub(crate) fn take(&mut self) -> Option<Result<D::File, DiskError>> {
             self.made.take()
         }
     }

@@ -199,7 +199,12 @@ impl<D: SharedDisk> Worker for Store<D> {
         }
     }
 
-    fn end(self) {}
+    fn end(self) {
+        for begun in self.arrivals.into_values().flatten() {
+            // If this fails, the next start removes the file.
+            let _ = begun.arrival.abandon();
+        }
+    }
 }
 
 impl<D: SharedDisk> Store<D> {
