@@ -32,6 +32,11 @@ pub(super) const PATIENCE: Duration = Duration::from_secs(if cfg!(madsim) { 0 } 
 /// Pieces, of about a mebibyte each, that a client may be behind before it is waited for.
 const PIECES_MAX: usize = 4;
 
+/// Free space that a spill file leaves: two WAL segments. Unlike a checkpoint, it keeps its space
+/// for as long as its client takes, so the WAL cannot wait for it.
+#[cfg(not(madsim))]
+const SPILL_RESERVE_BYTES: u64 = 128 << 20;
+
 /// What the stream is given: the length; pages; then perhaps the rest of them; the digest. Nothing comes after a failure.
 #[derive(Debug)]
 pub(crate) enum Piece {
@@ -232,6 +237,11 @@ impl Spill {
             let file = self.create().map_err(|error| failed(&error))?;
             self.file = Some(file);
         }
+        #[cfg(not(madsim))]
+        if let Some(file) = &self.file {
+            crate::disk::space::check(file, bytes.len() as u64, SPILL_RESERVE_BYTES)
+                .map_err(|error| self.failed(&error))?;
+        }
         let file = self.file.as_mut().expect("it was just made");
         // Not for the sake of durability: hundreds of mebibytes that reach the device at once hold up the log's syncs.
         let written = file.write_all(bytes).and_then(|()| file.sync_data());
@@ -239,14 +249,16 @@ impl Spill {
     }
 
     fn create(&self) -> io::Result<File> {
-        match std::fs::remove_file(&self.path) {
-            Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
+        // A checkpoint that starts meanwhile removes this name too.
+        let unlink = || match std::fs::remove_file(&self.path) {
+            Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
+            _ => Ok(()),
+        };
+        unlink()?;
         let mut options = OpenOptions::new();
         let options = options.read(true).write(true).create_new(true).mode(0o600);
         let file = options.open(&self.path)?;
-        std::fs::remove_file(&self.path)?;
+        unlink()?;
         Ok(file)
     }
 

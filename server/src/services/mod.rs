@@ -26,6 +26,7 @@ mod propose;
 mod quota;
 mod range_stream;
 mod snapshot;
+mod transfers;
 pub(crate) mod unary;
 mod watch;
 
@@ -62,6 +63,9 @@ use self::newer::Told;
 pub(crate) use self::snapshot::make_image;
 use crate::event_loop::EventLoop;
 use crate::rpc::Rpc;
+
+/// The Snapshot RPCs in progress on one member.
+pub(crate) type SnapshotTransfers = transfers::Transfers<snapshot::Sending>;
 
 /// All services of one event loop.
 #[derive(Debug)]

@@ -21,6 +21,7 @@ use tonic::Status;
 
 use super::image::{Image, PATIENCE, Piece, Taker, image};
 use super::leader_watch::ResponseStream;
+use super::transfers::{Slot, Transfer};
 use super::{mismatch, status};
 use crate::event_loop::EventLoop;
 use crate::host;
@@ -35,7 +36,8 @@ const BLOB_BYTES: usize = 32 * 1024;
 const SPILL: &str = "db.tmp.backup";
 
 /// The rest of an image that is being sent.
-struct Sending {
+#[derive(Debug)]
+pub(crate) struct Sending {
     taker: Taker,
     /// What was taken and not sent.
     pages: Bytes,
@@ -73,6 +75,7 @@ pub(super) async fn blobs(
     event_loop: &EventLoop,
 ) -> Result<ResponseStream<pb::SnapshotResponse>, Status> {
     let began = Instant::now();
+    let slot = event_loop.state().snapshot_transfers.admit().await;
     let Image {
         revision, taker, ..
     } = make_image(event_loop).await?;
@@ -89,13 +92,27 @@ pub(super) async fn blobs(
         began,
         metrics: Arc::clone(&state.metrics),
     };
-    Ok(Box::pin(stream::try_unfold(
-        sending,
-        |mut sending| async move {
-            let message = sending.next().await?;
-            Ok(message.map(|message| (message, sending)))
-        },
-    )))
+    *slot.lock().await = Transfer {
+        state: Some(sending),
+        progressed: tokio::time::Instant::now(),
+    };
+    Ok(Box::pin(stream::try_unfold(slot, |slot| async move {
+        let message = next_message(&slot).await?;
+        Ok(message.map(|message| (message, slot)))
+    })))
+}
+
+async fn next_message(slot: &Slot<Sending>) -> Result<Option<pb::SnapshotResponse>, Status> {
+    let mut transfer = slot.lock().await;
+    let Some(sending) = &mut transfer.state else {
+        return Err(Status::unavailable(
+            "quorate: the snapshot was canceled because the client stopped reading it while \
+             another client was waiting; retry the request",
+        ));
+    };
+    let message = sending.next().await;
+    transfer.progressed = tokio::time::Instant::now();
+    message
 }
 
 /// Has an image made of what is applied now, when it is its turn.

@@ -1,0 +1,99 @@
+//! Admission control for Snapshot RPCs.
+//!
+//! A slow client's snapshot is spilled to a file as large as the database, so only a few RPCs run
+//! at a time. Further ones wait, and take the slot of a client that has stopped reading. A client
+//! is never canceled while it makes progress, or while no other client needs its slot.
+
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+/// Two, so that one slow client does not delay every other backup.
+const TRANSFERS_MAX: usize = 2;
+
+/// A client that has read nothing for this long loses its slot to a waiting one.
+const STALL_TIMEOUT: Duration = Duration::from_secs(10);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The transfers in progress, each with its state `T`.
+#[derive(Debug)]
+pub(crate) struct Transfers<T>(Mutex<Vec<Weak<Slot<T>>>>);
+
+/// A transfer holds this lock while it produces a message, so it is free only between two reads.
+pub(super) type Slot<T> = tokio::sync::Mutex<Transfer<T>>;
+
+#[derive(Debug)]
+pub(crate) struct Transfer<T> {
+    /// `None` before the transfer starts and after it is evicted.
+    pub(super) state: Option<T>,
+    /// When the client last took a message.
+    pub(super) progressed: Instant,
+}
+
+impl<T> Default for Transfers<T> {
+    fn default() -> Self {
+        Self(Mutex::default())
+    }
+}
+
+impl<T> Transfers<T> {
+    /// Waits for a free slot. Dropping the slot frees it.
+    pub(super) async fn admit(&self) -> Arc<Slot<T>> {
+        loop {
+            if let Some(slot) = self.try_admit() {
+                return slot;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    fn try_admit(&self) -> Option<Arc<Slot<T>>> {
+        let mut slots = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        slots.retain(|slot| slot.strong_count() > 0);
+        if slots.len() >= TRANSFERS_MAX {
+            let evicted = slots.iter().position(evict_if_stalled)?;
+            slots.remove(evicted);
+        }
+        let slot = Arc::new(Slot::new(Transfer {
+            state: None,
+            progressed: Instant::now(),
+        }));
+        slots.push(Arc::downgrade(&slot));
+        Some(slot)
+    }
+}
+
+/// Returns whether the slot is free now.
+fn evict_if_stalled<T>(slot: &Weak<Slot<T>>) -> bool {
+    slot.upgrade().is_none_or(|slot| {
+        slot.try_lock().is_ok_and(|mut transfer| {
+            transfer.progressed.elapsed() >= STALL_TIMEOUT && transfer.state.take().is_some()
+        })
+    })
+}
+
+#[cfg(all(test, not(madsim)))]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_stalled_client_loses_its_slot_and_only_to_a_waiting_one() {
+        let transfers = Transfers::default();
+        let (reading, stalled) = (transfers.admit().await, transfers.admit().await);
+        reading.lock().await.state = Some("a spill file");
+        stalled.lock().await.state = Some("a spill file");
+        assert!(transfers.try_admit().is_none());
+
+        tokio::time::advance(100 * STALL_TIMEOUT).await;
+        reading.lock().await.progressed = Instant::now();
+        assert!(stalled.lock().await.state.is_some());
+        let third = transfers.admit().await;
+        assert!(stalled.lock().await.state.is_none());
+        assert!(reading.lock().await.state.is_some());
+        assert!(transfers.try_admit().is_none());
+        drop(third);
+        assert!(transfers.try_admit().is_some());
+    }
+}
