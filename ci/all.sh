@@ -32,6 +32,7 @@ processes() {
     step "scenarios on real processes" ci/real.sh
     step "backups on S3 and on a full disk" ci/backup.sh
     step "the Helm chart" ci/chart.sh
+    step "storage on ext4, tmpfs and overlayfs" ci/storage.sh
     step "files of a release" ci/release.sh --binaries "$QUORATE_BIN"
     step "their installation, use, replacement and removal" ci/packages.sh "$target/release-files"
     step "histories for Porcupine" ci/porcupine.sh

@@ -1,0 +1,149 @@
+#!/usr/bin/env bash
+# The storage tests on ext4, tmpfs and overlayfs, then members on mount points and on a full disk.
+# Run it after `cargo test`, whose binaries it reuses. Mounts are made in a private namespace.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+
+binaries=${QUORATE_BIN:-${CARGO_TARGET_DIR:-target}/debug}
+
+if [ "${1:-}" != --inside ]; then
+    private=(unshare --mount)
+    "${private[@]}" true 2>/dev/null || private+=(--user --map-root-user)
+    if ! "${private[@]}" mount -t tmpfs tmpfs /tmp 2>/dev/null; then
+        echo "skipped: everything, because no file system can be mounted here"
+        exit
+    fi
+    built=$(cargo test --no-run --message-format=json)
+    executable() { # source file
+        grep -F "$1\"" <<<"$built" | sed -n 's/.*"executable":"\([^"]*\)".*/\1/p'
+    }
+    scratch=$(mktemp -d)
+    trap 'rm -rf "$scratch"' EXIT
+    "${private[@]}" ci/storage.sh --inside "$scratch" \
+        "$(executable server/src/lib.rs)" "$(executable server/tests/members/main.rs)"
+    exit
+fi
+
+scratch=$2 unit_tests=$3 member_tests=$4 member=
+trap '[ -z "$member" ] || kill -9 "$member"' EXIT
+port=$((20000 + RANDOM % 10000))
+client=http://127.0.0.1:$port peer=http://127.0.0.1:$((port + 1))
+
+tmpfs() { # directory size
+    mkdir -p "$1"
+    mount -t tmpfs -o "size=$2" tmpfs "$1"
+}
+
+mount_ext4() {
+    [ "$(findmnt --noheadings --output FSTYPE --target "$1" | tail -1)" != ext4 ] || return 0
+    truncate --size 2G "$1.img" && mkfs.ext4 -q "$1.img" && mount -o loop "$1.img" "$1"
+}
+
+mount_tmpfs() { tmpfs "$1" 2g; }
+
+mount_overlayfs() {
+    # The layers are on tmpfs, because the scratch directory may be on overlayfs itself.
+    tmpfs "$1.layers" 2g && mkdir "$1.layers"/{lower,upper,work} &&
+        mount -t overlay -o "lowerdir=$1.layers/lower,upperdir=$1.layers/upper,workdir=$1.layers/work" overlay "$1"
+}
+
+start() { # flags
+    : >"$scratch/log"
+    "$binaries/quorate" "$@" --listen-client-urls "$client" --advertise-client-urls "$client" \
+        --listen-peer-urls "$peer" >>"$scratch/log" 2>&1 &
+    member=$!
+    await "the member did not start" grep -q "ready to serve client requests" "$scratch/log"
+}
+
+await() { # failure command
+    for _ in $(seq 1200); do
+        ! "${@:2}" || return 0
+        kill -0 "$member" 2>/dev/null || break
+        sleep 0.1
+    done
+    fail "$1"
+}
+
+is_preallocated() { [ "$(stat --format %s "$1" 2>/dev/null)" = 64000000 ]; }
+
+stop() { # signal
+    kill "$1" "$member"
+    wait "$member" 2>/dev/null || [ "$1" = -KILL ]
+    member=
+}
+
+fail() {
+    tail -5 "$scratch/log"
+    echo "failed: $1"
+    exit 1
+}
+
+ctl() { "$binaries/quoratectl" --endpoints "$client" --command-timeout 60s "$@"; }
+
+put_megabytes() { # count prefix
+    for number in $(seq "$1"); do
+        ctl put "$2$number" <"$scratch/megabyte" >/dev/null || fail "put $2$number"
+    done
+}
+
+survives_a_crash() { # flags
+    start "$@"
+    ctl put key value >/dev/null
+    ctl defrag >/dev/null
+    stop -KILL
+    start "$@"
+    [ "$(ctl get key --print-value-only)" = value ] || fail "a write was lost with $*"
+    stop -TERM
+}
+
+mount_points() {
+    local root=$scratch/mounts
+    tmpfs "$root" 1m
+    for directory in data wal other/member/wal other/member/snap; do
+        tmpfs "$root/$directory" 200m
+        mkdir "$root/$directory/lost+found"
+    done
+    mount -o remount,bind,ro "$root"
+    survives_a_crash --data-dir "$root/data" --wal-dir "$root/wal"
+    survives_a_crash --data-dir "$root/other"
+    [ "$(find "$root" -name lost+found | wc -l)" = 4 ] || fail "lost+found was removed"
+    umount --recursive "$root"
+}
+
+full_disk() {
+    local disk=$scratch/full
+    tmpfs "$disk" 200m
+    head --bytes 1000000 /dev/zero | tr '\0' x >"$scratch/megabyte"
+    start --data-dir "$disk"
+    put_megabytes 40 first
+    # The segment and its preallocated successor take 128 MB. This leaves 20 MiB.
+    await "no segment was preallocated" is_preallocated "$disk/member/wal/0.tmp"
+    fallocate --length $(($(df --block-size 1 --output=avail "$disk" | tail -1) - (20 << 20))) "$disk/other"
+    ! ctl defrag 2>/dev/null || fail "a checkpoint of 40 MB fit into 20 MiB"
+    [ -z "$(ls "$disk/member/snap")" ] || fail "a failed checkpoint left $(ls "$disk/member/snap")"
+
+    # The third segment does not fit until the other file is removed.
+    (
+        await "the WAL did not wait" grep -q "no space for the next WAL segment" "$scratch/log"
+        rm "$disk/other"
+    ) &
+    for _ in $(seq 9); do put_megabytes 10 first; done
+    [ ! -e "$disk/other" ] || fail "the WAL never ran out of space"
+    stop -KILL
+    umount "$disk"
+}
+
+for kind in ext4 tmpfs overlayfs; do
+    echo "the storage tests on $kind"
+    mkdir "$scratch/$kind"
+    if ! "mount_$kind" "$scratch/$kind" 2>"$scratch/log"; then
+        echo "skipped: $kind cannot be mounted here: $(head -1 "$scratch/log")"
+        continue
+    fi
+    TMPDIR=$scratch/$kind "$unit_tests" --quiet disk:: driver:: services::image::
+    TMPDIR=$scratch/$kind "$member_tests" --quiet directories:: slow_readers::
+done
+echo "directories that are mount points"
+mount_points
+echo "a full disk"
+full_disk

@@ -1,0 +1,164 @@
+//! `--data-dir` and `--wal-dir` as operators provide them. `ci/storage.sh` covers mount points.
+
+use std::fs;
+use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::path::{Path, PathBuf};
+
+use quorate_proto::etcdserverpb as pb;
+
+use crate::support::Member;
+
+fn new_member(flags: &[&str]) -> Member {
+    Member::cluster(1).remove(0).with(flags)
+}
+
+fn path_in(root: &Path, relative: &str) -> String {
+    format!("{}/{relative}", root.display())
+}
+
+/// The log of a start that must fail.
+fn refusal(member: &mut Member) -> String {
+    member.launch();
+    let (status, log) = member.wait_exit();
+    assert_eq!(status.code(), Some(1), "{log}");
+    log
+}
+
+async fn assert_write_survives_a_crash(member: &mut Member) {
+    member.start();
+    let put = pb::PutRequest {
+        key: "key".into(),
+        ..Default::default()
+    };
+    member.kv().await.put(put).await.unwrap();
+    member.kill();
+    member.start();
+    let get = pb::RangeRequest {
+        key: "key".into(),
+        ..Default::default()
+    };
+    let found = member.kv().await.range(get).await.unwrap();
+    assert_eq!(found.get_ref().count, 1);
+    assert!(member.terminate().success());
+}
+
+fn has_segment(directory: &Path) -> bool {
+    let mut entries = fs::read_dir(directory).unwrap();
+    entries.any(|entry| entry.unwrap().path().extension() == Some("wal".as_ref()))
+}
+
+#[tokio::test]
+async fn every_usual_spelling_of_the_directories_works() {
+    for (data, wal, resolved) in [
+        ("data/", "wal//", "wal"),
+        ("new/parents/data/.", "more/new/wal/.", "more/new/wal"),
+        ("disk/../data", "./disk/../wal", "wal"),
+        ("link/data", "link", "disk"),
+        ("link", "disk", "disk"),
+        ("data", "data/wal", "data/wal"),
+        ("data", "data/member/wal", "data/member/wal"),
+        ("disk/data", "disk", "disk"),
+    ] {
+        let root = tempfile::tempdir().unwrap();
+        let root = root.path();
+        fs::create_dir(root.join("disk")).unwrap();
+        symlink("disk", root.join("link")).unwrap();
+        let (data, wal) = (path_in(root, data), path_in(root, wal));
+        let flags = ["--unsafe-no-fsync", "--data-dir", &data, "--wal-dir", &wal];
+        assert_write_survives_a_crash(&mut new_member(&flags)).await;
+        assert!(has_segment(&root.join(resolved)), "{wal}");
+        assert!(root.join("link").is_symlink());
+    }
+}
+
+#[tokio::test]
+async fn relative_directories_start_at_the_working_directory() {
+    let root = tempfile::tempdir().unwrap();
+    let depth = std::env::current_dir().unwrap().components().count() - 1;
+    let relative = PathBuf::from("../".repeat(depth)).join(root.path().strip_prefix("/").unwrap());
+    let (data, wal) = (path_in(&relative, "data"), path_in(&relative, "wal"));
+    assert_write_survives_a_crash(&mut new_member(&["--data-dir", &data, "--wal-dir", &wal])).await;
+    assert!(has_segment(&root.path().join("wal")));
+}
+
+#[tokio::test]
+async fn other_files_stay_and_the_parent_needs_no_permission_but_search() {
+    let root = tempfile::tempdir().unwrap();
+    let root = root.path();
+    let foreign = [
+        "wal/backup.db",
+        "wal/upload.tmp",
+        "wal/lost+found/#12",
+        "wal.tmp/notes",
+        "data/lost+found/#12",
+        "data/member/snap/lost+found/#12",
+        "data/member/snap/tmp/notes",
+        "data/member/snap/monday.snap.db",
+    ];
+    for path in foreign.map(|path| root.join(path)) {
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, "precious").unwrap();
+    }
+    let (data, wal) = (path_in(root, "data"), path_in(root, "wal"));
+    fs::set_permissions(root, fs::Permissions::from_mode(0o100)).unwrap();
+    assert_write_survives_a_crash(&mut new_member(&["--data-dir", &data, "--wal-dir", &wal])).await;
+    fs::set_permissions(root, fs::Permissions::from_mode(0o700)).unwrap();
+    for path in foreign {
+        assert_eq!(fs::read(root.join(path)).unwrap(), b"precious", "{path}");
+    }
+}
+
+#[test]
+fn a_dangling_link_or_a_file_is_refused_by_name_and_left_alone() {
+    let root = tempfile::tempdir().unwrap();
+    let root = root.path();
+    symlink("unmounted", root.join("link")).unwrap();
+    fs::write(root.join("file"), "precious").unwrap();
+    for flag in ["--data-dir", "--wal-dir"] {
+        for (path, reason) in [
+            ("link", "link is a symbolic link to unmounted"),
+            ("link/below", "link is a symbolic link to unmounted"),
+            ("file", "not a directory"),
+        ] {
+            let path = path_in(root, path);
+            let log = refusal(&mut new_member(&[flag, &path]));
+            assert!(log.to_lowercase().contains(reason), "{log}");
+        }
+    }
+    assert_eq!(fs::read_dir(root).unwrap().count(), 2);
+    assert_eq!(fs::read(root.join("file")).unwrap(), b"precious");
+}
+
+#[test]
+fn two_members_cannot_share_a_wal_directory() {
+    let wal = tempfile::tempdir().unwrap();
+    let flags = ["--wal-dir", wal.path().to_str().unwrap()];
+    let mut first = new_member(&flags);
+    first.start();
+    let log = refusal(&mut new_member(&flags));
+    assert!(log.contains("each member needs its own"), "{log}");
+}
+
+#[test]
+fn an_empty_wal_directory_does_not_hide_the_members_wal() {
+    let mut member = Member::alone();
+    // Without a checkpoint, nothing but the WAL shows that this member has run.
+    member.kill();
+    let wal = tempfile::tempdir().unwrap();
+    let log = refusal(&mut member.with(&["--wal-dir", wal.path().to_str().unwrap()]));
+    assert!(log.contains("move the *.wal files there"), "{log}");
+    assert!(!has_segment(wal.path()));
+}
+
+#[test]
+fn a_start_removes_the_files_of_an_interrupted_checkpoint() {
+    let mut member = Member::alone();
+    member.kill();
+    let leftovers = ["snap/db.tmp", "snap/tmp.1", "wal/1.tmp"];
+    let leftovers = leftovers.map(|name| member.data_dir().join("member").join(name));
+    for path in &leftovers {
+        fs::write(path, "half of it").unwrap();
+    }
+    member.start();
+    assert!(!leftovers.iter().any(|path| path.exists()));
+}

@@ -1,0 +1,101 @@
+//! A client that stops reading must not keep deleted files on the disk.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body_util::{BodyExt as _, Full};
+use prost::Message as _;
+use quorate_proto::etcdserverpb as pb;
+use rand::rngs::SmallRng;
+use rand::{RngExt as _, SeedableRng as _};
+use tonic::body::Body;
+use tower::Service as _;
+
+use crate::support::Member;
+
+/// Enough to close a WAL segment, but not to trigger a checkpoint.
+const VALUES: u8 = 66;
+const VALUE_BYTES: usize = 1_000_000;
+
+/// Only ends a test that would otherwise hang.
+const TIMEOUT: Duration = Duration::from_secs(120);
+
+async fn put(member: &Member, key: u8, value: Vec<u8>) {
+    let put = pb::PutRequest {
+        key: vec![key].into(),
+        value: value.into(),
+        ..Default::default()
+    };
+    member.kv().await.put(put).await.unwrap();
+}
+
+async fn checkpoint(member: &Member) {
+    put(member, VALUES, Vec::new()).await;
+    let mut maintenance = member.maintenance().await;
+    maintenance
+        .defragment(pb::DefragmentRequest {})
+        .await
+        .unwrap();
+}
+
+async fn wait_for_maps(member: &Member, what: &str, holds: impl Fn(&str) -> bool) {
+    let path = format!("/proc/{}/maps", member.process_id());
+    let mut polls = tokio::time::interval(Duration::from_millis(20));
+    let wait = async {
+        while !holds(&std::fs::read_to_string(&path).unwrap()) {
+            polls.tick().await;
+        }
+    };
+    tokio::time::timeout(TIMEOUT, wait).await.expect(what);
+}
+
+/// Requests all values, and returns the response body unread.
+async fn begin_list(member: &Member) -> Body {
+    let range = pb::RangeRequest {
+        key: vec![0].into(),
+        range_end: vec![VALUES].into(),
+        ..Default::default()
+    };
+    let range = range.encode_to_vec();
+    let frame = [&[0, 0, 0, 0, range.len() as u8], &range[..]].concat();
+    let request = http::Request::post("/etcdserverpb.KV/Range")
+        .header("content-type", "application/grpc")
+        .body(Body::new(Full::new(Bytes::from(frame))));
+    let mut channel = member.channel().await;
+    let ready = std::future::poll_fn(|context| channel.poll_ready(context));
+    ready.await.unwrap();
+    channel.call(request.unwrap()).await.unwrap().into_body()
+}
+
+#[tokio::test]
+async fn a_stalled_list_releases_deleted_files_and_still_gets_every_value() {
+    let wal = tempfile::tempdir().unwrap();
+    let flags = [
+        "--unsafe-no-fsync",
+        "--wal-dir",
+        wal.path().to_str().unwrap(),
+    ];
+    let mut member = Member::cluster(1).remove(0).with(&flags);
+    member.start();
+    let mut noise = vec![0_u8; VALUE_BYTES];
+    SmallRng::seed_from_u64(1).fill(&mut noise[..]);
+    let value_of = |key: u8| [&[key], &noise[..]].concat();
+    for key in 0..VALUES {
+        put(&member, key, value_of(key)).await;
+    }
+    let is_segment_mapped = |maps: &str| maps.contains(".wal");
+    wait_for_maps(&member, "--wal-dir backs no value", is_segment_mapped).await;
+    checkpoint(&member).await;
+    let is_moved = |maps: &str| maps.contains("/snap/db") && !is_segment_mapped(maps);
+    wait_for_maps(&member, "values stay in the WAL", is_moved).await;
+
+    let list = begin_list(&member).await;
+    checkpoint(&member).await;
+    let is_released = |maps: &str| !maps.contains("/snap/db (deleted)");
+    wait_for_maps(&member, "the old checkpoint stays mapped", is_released).await;
+
+    let frame = list.collect().await.unwrap().to_bytes();
+    let response = pb::RangeResponse::decode(frame.slice(5..)).unwrap();
+    let values = response.kvs.iter().map(|kv| &kv.value[..]);
+    assert!(values.eq((0..VALUES).map(value_of)));
+}
