@@ -73,8 +73,12 @@ pub fn recover<D: Disk>(mut disk: D, options: Options) -> Result<Recovered<D>, W
     let gap = segments
         .windows(2)
         .rposition(|pair| is_gap(&pair[0], &pair[1]));
-    let first = segments[gap.map_or(0, |before| before + 1)].first;
-    let missing = gap.map(|before| missing_segment(&segments[before], &segments[before + 1]));
+    let oldest = &segments[gap.map_or(0, |before| before + 1)];
+    let first = oldest.first;
+    let missing = match gap {
+        Some(before) => Some(missing_segment(&segments[before], oldest)),
+        None => missing_head(&scan, oldest),
+    };
     let last = segments.last_mut().expect("there is a segment");
     // A missing segment matters only if the ones after it are not enough to recover from.
     let snapshots = choose_snapshots(&mut scan, first)
@@ -197,6 +201,15 @@ fn is_gap<F>(before: &Segment<F>, after: &Segment<F>) -> bool {
 fn missing_segment<F>(before: &Segment<F>, after: &Segment<F>) -> WalError {
     let expected = format!("segment {:016x} after {}", before.sequence + 1, before.path);
     Fault::new(expected, "this one").at(&after.path, 0)
+}
+
+/// The error to report if the WAL begins later than any of its snapshot records allows.
+fn missing_head<F>(scan: &Scan, oldest: &Segment<F>) -> Option<WalError> {
+    let before = oldest.sequence.checked_sub(1)?;
+    let mut records = scan.snapshots.iter();
+    let is_covered = records.any(|record| Index(record.index).next() >= oldest.first);
+    let expected = format!("segment {before:016x} before this one, since no checkpoint covers it");
+    (!is_covered).then(|| Fault::new(expected, "no such file").at(&oldest.path, 0))
 }
 
 /// Cuts off a snapshot record that its writer did not get to commit, and what follows it.

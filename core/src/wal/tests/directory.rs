@@ -183,6 +183,6 @@ fn a_missing_segment_with_uncommitted_entries_is_refused() {
         record_snapshot(&mut wal, 1);
     }
     disk.remove(&paths(&disk)[0]).unwrap();
-    let recovered = reopen(&disk, SEGMENT_BYTES);
-    assert!(matches!(recovered, Err(WalError::Damaged(_))));
+    let error = reopen(&disk, SEGMENT_BYTES).err().unwrap().to_string();
+    assert!(error.contains("segment 0000000000000000 before"), "{error}");
 }
