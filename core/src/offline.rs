@@ -24,14 +24,14 @@ use bytes::Bytes;
 use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::raftpb::{ConfState, HardState};
 
-use crate::apply::{self, ApplyError, RecoverError};
+use crate::apply::{self, ApplyError, Reconciliation, RecoverError};
 use crate::boundary::{SnapshotRecord, Write};
 use crate::checkpoint::bolt::{Bucket, Image, Item, Writer};
 use crate::checkpoint::{self, Contents, DATABASE, DIRECTORY, ImageError, Loaded, MemberRecord};
 use crate::disk::{Disk, DiskError, DiskFile};
 use crate::member::bootstrap_change;
 use crate::mvcc::{self, Row};
-use crate::replica::OpenError;
+use crate::replica::{self, OpenError};
 use crate::types::{Index, MemberId, Revision, Term, WriteNumber};
 use crate::wal::{self, Metadata, Wal, WalError};
 
@@ -380,6 +380,37 @@ pub fn set_storage_version<D: Disk>(
         };
     })?;
     Ok(())
+}
+
+/// Corrects the membership in a `db` file that etcd wrote, as a start would, and rewrites the file
+/// if it was wrong. Returns `None` if the file can be trusted.
+///
+/// # Errors
+/// If a member could not start on the directory, which is then unchanged.
+pub fn reconcile_membership<D: Disk + Clone>(
+    disk: &mut D,
+    log: &wal::Options,
+) -> Result<Option<Reconciliation>, OfflineError> {
+    let passed = replica::preflight(disk, log)?;
+    let Some(reconciled) = passed.and_then(|passed| passed.reconciled) else {
+        return Ok(None);
+    };
+    if reconciled.report.is_file_stale {
+        let Loaded { mut contents, rows } = checkpoint::load(disk.open(DATABASE)?.read()?)?;
+        if reconciled.index != contents.consistent_index {
+            let reason = "the member did not shut down cleanly, and its membership cannot be \
+                          verified offline; start it, let it catch up, and stop it";
+            return Err(RecoverError::Mismatch(reason.to_owned()).into());
+        }
+        let membership = &reconciled.membership;
+        contents.term = reconciled.term;
+        contents.conf_state = membership.conf_state();
+        contents.members = membership.members().cloned().collect();
+        contents.members_removed = membership.removed().collect();
+        let rows = rows.map(|row| row.map_err(OfflineError::from));
+        checkpoint::write_checkpoint(disk, &contents, rows)?;
+    }
+    Ok(Some(reconciled.report))
 }
 
 /// Writes the image anew, with the `meta` bucket changed, and puts it in the old one's place.

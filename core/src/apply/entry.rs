@@ -18,9 +18,13 @@ use crate::error::RequestError;
 pub const NAME_BYTES_MAX: usize = KEY_BYTES_MAX;
 
 /// Reads the request in a normal entry, as leniently as etcd's members do, and as deep: every caller needs
-/// a stack for that. There is none in what etcd up to 3.5 wrote for its old store about itself: the members' attributes
-/// and the cluster version are known by other ways now.
+/// a stack for that. There is none in what etcd up to 3.5 wrote for its old store about itself (the
+/// members' attributes and the cluster version, which are applied separately), nor in v2 requests
+/// that change no v3 data.
 pub fn read(entry: Bytes) -> Result<Option<pb::InternalRaftRequest>, ReadError> {
+    if is_v2_without_effect(&entry) {
+        return Ok(None);
+    }
     match decode_within(LEVELS_MAX_OF_GO, entry.clone()) {
         Err(_) if is_of_old_store(&entry) => Ok(None),
         request => request.map(Some),
@@ -32,6 +36,7 @@ pub(crate) fn with_request<T>(
     entry: &Bytes,
     take: impl FnOnce(&pb::InternalRaftRequest) -> T,
 ) -> Result<Option<T>, ReadError> {
+    // The strict decoder rejects every v2 request, which leaves those to `read`.
     let mut request = pb::InternalRaftRequest::default();
     match request.merge(entry.clone()) {
         Ok(()) => Ok(Some(take(&request))),
@@ -71,6 +76,13 @@ struct OldRequest {
     method: String,
     #[prost(string, tag = "3")]
     path: String,
+}
+
+/// Recognizes a v2 quorum read, which etcd 3.4 logs for every `/health` probe, and the `SYNC` that
+/// expires v2 keys. Their empty path and value would otherwise decode as a v3 put of the empty key.
+fn is_v2_without_effect(entry: &[u8]) -> bool {
+    const METHOD: u32 = 2;
+    matches!(first_bytes(entry), Some((METHOD, b"QGET" | b"SYNC")))
 }
 
 fn is_of_old_store(entry: &[u8]) -> bool {

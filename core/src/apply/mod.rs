@@ -8,7 +8,9 @@
 
 pub mod entry;
 pub mod kv;
+pub(crate) mod reconcile;
 mod restore;
+pub(crate) mod v2;
 
 use std::collections::BTreeSet;
 
@@ -27,6 +29,7 @@ use crate::request;
 use crate::response::Response;
 use crate::types::{Index, LeaseId, MemberId, Term, Time};
 
+pub use reconcile::{Correction, Reconciliation};
 pub use restore::{ReceivedImage, RecoverError};
 pub(crate) use restore::{state_of, unchecked_state_of};
 
@@ -42,6 +45,10 @@ pub struct State {
     pub(crate) lessor: Lessor,
     /// Members.
     pub(crate) membership: Membership,
+    /// Set while `membership` comes from a file of etcd and has not been reconciled.
+    pub(crate) unverified: Option<Box<reconcile::Unverified>>,
+    /// The last entry that `membership` reflects, while that is lower than `index`.
+    pub(crate) membership_index: Option<Index>,
     /// (member, alarm type), as etcd's `alarm` bucket holds them.
     pub(crate) alarms: BTreeSet<(u64, i32)>,
     /// Users, roles and the switch.
@@ -73,6 +80,8 @@ impl State {
             store: Store::new(),
             lessor,
             membership: Membership::default(),
+            unverified: None,
+            membership_index: None,
             alarms: BTreeSet::new(),
             auth: Auth::default(),
             cluster_version: None,

@@ -1,10 +1,11 @@
 //! The state that an image holds.
 
-use quorate_proto::ETCD_VERSION;
+use quorate_proto::{ETCD_VERSION, raftpb};
 
 use super::State;
+use super::reconcile::{Base, Reconciliation, Unverified};
 use crate::auth::Auth;
-use crate::checkpoint::{self, DATABASE, Install, Loaded};
+use crate::checkpoint::{self, Contents, DATABASE, Install, Loaded};
 use crate::disk::Content;
 use crate::lease::{self, Lessor};
 use crate::member::Membership;
@@ -37,6 +38,9 @@ pub enum RecoverError {
 pub struct ReceivedImage {
     pub(crate) state: State,
     pub(crate) install: Install,
+    /// Whether reconciliation changed the membership, so that a checkpoint should replace the file.
+    pub(crate) is_stale: bool,
+    path: String,
 }
 
 impl ReceivedImage {
@@ -47,9 +51,48 @@ impl ReceivedImage {
         lease: lease::Config,
     ) -> Result<Self, RecoverError> {
         let loaded = load(&mut image)?;
-        let install = Install::new(path, &loaded.contents);
+        let install = Install::new(path.clone(), &loaded.contents);
         let state = restore(loaded, image, lease)?;
-        Ok(Self { state, install })
+        Ok(Self {
+            state,
+            install,
+            is_stale: false,
+            path,
+        })
+    }
+
+    /// Corrects the membership in a snapshot from etcd with the Raft configuration and the v2 store
+    /// in its `message`. Returns `None` if the snapshot needs no reconciliation, or has had it.
+    ///
+    /// The node calls this itself. A driver calls it first to log the result.
+    ///
+    /// # Errors
+    /// If the membership cannot be determined. The node then discards the snapshot.
+    pub fn reconcile(
+        &mut self,
+        message: &raftpb::Message,
+    ) -> Result<Option<Reconciliation>, RecoverError> {
+        let state = &mut self.state;
+        let snapshot = message.snapshot.as_ref();
+        let Some(snapshot) = snapshot.filter(|snapshot| {
+            state.unverified.is_some() && snapshot.metadata.index == state.index.0
+        }) else {
+            return Ok(None);
+        };
+        let report = state.reconcile(&Base::of(snapshot), &[], state.index)?;
+        self.is_stale = report.as_ref().is_some_and(|report| report.is_file_stale);
+        // The file is installed unchanged, so a restart reconciles it again from this `.snap` file.
+        let contents = Contents {
+            consistent_index: state.index,
+            term: state.term,
+            conf_state: state.membership.conf_state(),
+            cluster_version: state.cluster_version.clone(),
+            members: state.membership.members().cloned().collect(),
+            members_removed: state.membership.removed().collect(),
+            ..Contents::default()
+        };
+        self.install = Install::new(self.path.clone(), &contents);
+        Ok(report)
     }
 
     /// The applied index of the image.
@@ -94,6 +137,7 @@ fn restore(
             cluster.unwrap_or_default()
         )));
     }
+    let unverified = Unverified::of(&contents).map(Box::new);
     let source = Source::new(DATABASE, Some(image.clone()));
     let rows = rows.inspect(|row| {
         let bytes = row.as_ref().map_or(0, |row| row.key_value.len());
@@ -112,6 +156,8 @@ fn restore(
         store,
         lessor,
         membership: Membership::restore(contents.members, contents.members_removed),
+        unverified,
+        membership_index: None,
         alarms: contents
             .alarms
             .iter()

@@ -71,6 +71,11 @@ pub(crate) fn load_unchecked(bytes: Bytes) -> Result<Loaded, ImageError> {
     Ok(Loaded { contents, rows })
 }
 
+/// Reads only the members, the versions and the Raft position, without verifying the checksum.
+pub(crate) fn load_membership(bytes: Bytes) -> Result<Contents, ImageError> {
+    schema::read_membership(&bolt::Image::open(bytes)?)
+}
+
 /// Writes the image of `contents` and `rows` (ascending) into an empty file, and hands it back, not yet synced.
 pub fn write_image<F: DiskFile>(
     file: F,

@@ -13,22 +13,28 @@
 //! /1                                empty directory
 //! ```
 
+mod decode;
+
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use prost::Message;
 use quorate_proto::{decode, raftpb, snappb};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
-use super::json::to_go_json;
+pub(crate) use self::decode::V2Contents;
+use super::json::{null_is_empty, to_go_json};
 use super::schema::{Contents, MemberRecord};
+use crate::types::{Index, Term};
 
 /// `<term>-<index>.snap`, hexadecimal; note that the log's files name the index last as well, but no term.
 pub fn file_name(contents: &Contents) -> String {
-    format!(
-        "{:016x}-{:016x}.snap",
-        contents.term.0, contents.consistent_index.0
-    )
+    name(contents.term, contents.consistent_index)
+}
+
+/// The name of the file for the snapshot at this term and index.
+pub(crate) fn name(term: Term, index: Index) -> String {
+    format!("{:016x}-{:016x}.snap", term.0, index.0)
 }
 
 /// Whether [`file_name`] makes such a name.
@@ -55,11 +61,16 @@ pub fn encode(contents: &Contents) -> Vec<u8> {
 
 /// The membership in such a file, as a snapshot to an etcd carries it; `None` for a file that is not sound.
 pub fn membership(file: &Bytes) -> Option<Bytes> {
+    snapshot(file)?.data
+}
+
+/// The Raft snapshot in such a file; `None` if the file is damaged.
+pub(crate) fn snapshot(file: &Bytes) -> Option<raftpb::Snapshot> {
     let snappb::Snapshot { crc, data } = decode(file.clone()).ok()?;
     if crc32c::crc32c(&data) != crc {
         return None;
     }
-    decode::<raftpb::Snapshot>(data).ok()?.data
+    decode(data).ok()
 }
 
 fn frame(snapshot: &raftpb::Snapshot) -> Vec<u8> {
@@ -88,20 +99,34 @@ struct Node {
     children: Option<BTreeMap<String, Node>>,
 }
 
-#[derive(Serialize)]
-struct RaftAttributes<'a> {
-    #[serde(rename = "peerURLs")]
-    peer_urls: &'a [String],
-    #[serde(rename = "isLearner", skip_serializing_if = "std::ops::Not::not")]
+#[derive(Serialize, Deserialize)]
+struct RaftAttributes {
+    #[serde(rename = "peerURLs", default, deserialize_with = "null_is_empty")]
+    peer_urls: Vec<String>,
+    #[serde(
+        rename = "isLearner",
+        default,
+        skip_serializing_if = "std::ops::Not::not"
+    )]
     is_learner: bool,
 }
 
-#[derive(Serialize)]
-struct Attributes<'a> {
-    #[serde(skip_serializing_if = "str::is_empty")]
-    name: &'a str,
-    #[serde(rename = "clientURLs")]
-    client_urls: &'a [String],
+/// The attributes that a member publishes.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Attributes {
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(crate) name: String,
+    #[serde(rename = "clientURLs", default, deserialize_with = "null_is_empty")]
+    pub(crate) client_urls: Vec<String>,
+}
+
+impl Attributes {
+    pub(crate) fn of(member: &MemberRecord) -> Self {
+        Self {
+            name: member.name.clone(),
+            client_urls: member.client_urls.clone(),
+        }
+    }
 }
 
 fn v2_store(contents: &Contents) -> V2Store {
@@ -118,15 +143,12 @@ fn v2_store(contents: &Contents) -> V2Store {
     for member in members {
         let id = format!("{:x}", member.id.0);
         let raft = RaftAttributes {
-            peer_urls: &member.peer_urls,
+            peer_urls: member.peer_urls.clone(),
             is_learner: member.is_learner,
         };
         store.create(&["0", "members", &id, "raftAttributes"], to_go_json(&raft));
         if !member.client_urls.is_empty() {
-            let attributes = Attributes {
-                name: &member.name,
-                client_urls: &member.client_urls,
-            };
+            let attributes = Attributes::of(member);
             store.create(
                 &["0", "members", &id, "attributes"],
                 to_go_json(&attributes),

@@ -13,13 +13,13 @@
 //!                            | promote? remove remove                              | promote? remove remove
 //! ```
 
-use prost::Message as _;
-use quorate_proto::raftpb::{ConfChange, ConfChangeType, Entry, EntryType, HardState};
+use quorate_proto::raftpb::{ConfChangeType, Entry, HardState};
 
 use super::{RecoverError, Recovered};
+use crate::apply::reconcile::conf_change as change_in;
 use crate::boundary::{MembersChange, SnapshotRecord, Write};
 use crate::member::{Membership, conf_change};
-use crate::types::{Index, MemberId};
+use crate::types::{Index, MemberId, Term};
 
 /// What makes a member a cluster of its own.
 #[derive(Debug, Default)]
@@ -60,17 +60,35 @@ impl Recovered {
         let dropped = self.entries.len() - kept;
         self.entries.truncate(kept);
         Ok(Forced {
-            writes: self.commit(&changes),
+            writes: self.commit(members, &changes),
             removed,
             dropped,
         })
+    }
+
+    /// Restarts the log at the checkpoint if that is ahead of it and `own` is the only voter. etcd
+    /// can leave this behind after a power loss. No leader would send the missing entries, and new
+    /// ones would reuse their indexes and be skipped as already applied.
+    ///
+    /// Returns what to append and sync before the member starts; usually nothing.
+    pub fn close_log_gap(&mut self, own: MemberId, learners_max: usize) -> Vec<Write> {
+        let last = self.entries.last();
+        if last.map_or(self.snapshot_index.0, |entry| entry.index) >= self.state.index.0 {
+            return Vec::new();
+        }
+        let (members, _) = self.members_at_end(own, learners_max);
+        if members.conf_state().voters != [own.0] {
+            return Vec::new();
+        }
+        self.commit(members, &[])
     }
 
     /// The members once all of the log is applied, and how many of its entries can be kept.
     fn members_at_end(&self, own: MemberId, learners_max: usize) -> (Membership, usize) {
         let mut members = self.state.membership.clone();
         for (at, entry) in self.entries.iter().enumerate() {
-            let Some(change) = change_in(entry).filter(|_| entry.index > self.state.index.0) else {
+            let is_new = entry.index > self.state.membership_index().0;
+            let Some(change) = change_in(entry).filter(|_| is_new) else {
                 continue;
             };
             let removes_own = change.kind() == Ok(ConfChangeType::ConfChangeRemoveNode)
@@ -84,8 +102,9 @@ impl Recovered {
         (members, self.entries.len())
     }
 
-    /// Puts the changes behind everything, as committed.
-    fn commit(&mut self, changes: &[MembersChange]) -> Vec<Write> {
+    /// Puts the changes behind everything, as committed. `members` is the membership at the end of
+    /// the log.
+    fn commit(&mut self, members: Membership, changes: &[MembersChange]) -> Vec<Write> {
         let last = self.entries.last();
         let last_index = last.map_or(self.snapshot_index, |entry| Index(entry.index));
         let last_term = last.map_or(self.snapshot_term.0, |entry| entry.term);
@@ -95,6 +114,10 @@ impl Recovered {
             ..Write::default()
         };
         if last_index < self.state.index {
+            // The entries that the membership has yet to catch up with are dropped here.
+            self.state.membership = members;
+            self.state.membership_index = None;
+            self.state.term = self.state.term.max(Term(last_term));
             self.begin_log_at_the_image();
             begin.snapshot = Some(SnapshotRecord {
                 index: self.snapshot_index,
@@ -131,10 +154,4 @@ impl Recovered {
         self.snapshot_index = self.state.index;
         self.snapshot_term = self.state.term;
     }
-}
-
-fn change_in(entry: &Entry) -> Option<ConfChange> {
-    (entry.kind() == Ok(EntryType::EntryConfChange))
-        .then(|| ConfChange::decode(entry.payload()).ok())
-        .flatten()
 }

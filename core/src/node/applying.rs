@@ -29,6 +29,11 @@ impl Node {
             }
             // A checkpoint may be ahead of the log's snapshot record: these are in the state already.
             if entry.index <= self.state.index.0 {
+                if entry.index > self.state.membership_index().0
+                    && let Err(error) = self.catch_up_membership(entry)
+                {
+                    return self.stop(error.to_string());
+                }
                 continue;
             }
             assert_eq!(
@@ -39,7 +44,8 @@ impl Node {
             self.state.index = Index(entry.index);
             self.state.term = Term(entry.term);
             self.state.store.begin_entry(self.state.index);
-            self.checkpoints.bytes_since += entry.data.len() as u64 + 64;
+            let bytes = entry.data.len() as u64 + 64;
+            self.checkpoints.bytes_since = self.checkpoints.bytes_since.saturating_add(bytes);
             if let Err(error) = self.apply_entry(entry) {
                 return self.stop(error.to_string());
             }
@@ -52,6 +58,29 @@ impl Node {
             self.config.log_bytes_in_memory_max
         };
         self.consensus.on_applied(last, window_bytes_max);
+    }
+
+    /// Applies an entry to the membership only: etcd had applied it to the store before its WAL
+    /// recorded it as committed.
+    fn catch_up_membership(&mut self, entry: &eraftpb::Entry) -> Result<(), ApplyError> {
+        let is_normal = entry.get_entry_type() == eraftpb::EntryType::EntryNormal;
+        let data = is_normal.then_some(&entry.data);
+        self.state
+            .catch_up_membership(Index(entry.index), Term(entry.term), data);
+        if !is_normal {
+            return self.apply_entry(entry);
+        }
+        self.announce_peers();
+        Ok(())
+    }
+
+    fn apply_v2(&mut self, data: &bytes::Bytes) {
+        if let Some(member) = self.state.apply_v2(data) {
+            self.announce_peers();
+            // A replayed entry is etcd's, and may have other client URLs than this process.
+            let is_new = self.state.index > self.recovered_last;
+            self.upkeep.is_published |= is_new && member == self.config.member;
+        }
     }
 
     fn prefetch_keys(&self, coming: &[eraftpb::Entry]) {
@@ -74,7 +103,10 @@ impl Node {
                     entry::with_request(&entry.data, |request| self.apply_request(request));
                 let applied =
                     applied.map_err(|error| entry::stuck(index, entry::not_a_request(&error)))?;
-                applied.unwrap_or(Ok(()))
+                applied.unwrap_or_else(|| {
+                    self.apply_v2(&entry.data);
+                    Ok(())
+                })
             }
             eraftpb::EntryType::EntryConfChange => {
                 let change: raftpb::ConfChange = decode(consensus::change_in(entry))

@@ -62,7 +62,7 @@ use leadership::Leadership;
 use policies::Acting;
 use questions::{Question, Questions};
 use renewals::Renewals;
-use snapshots::{Incoming, Sending};
+use snapshots::{Accepted, Incoming, Sending};
 use upkeep::{COMPACT_INTERVAL, Upkeep};
 use waiting::{Awaited, Proposals, Reads};
 
@@ -103,7 +103,7 @@ pub struct Node {
     /// A snapshot that raft has not seen yet.
     incoming: Option<Incoming>,
     /// The state of the snapshot that raft has taken, until the log begins anew.
-    accepted: Option<Box<State>>,
+    accepted: Option<Box<Accepted>>,
     /// Snapshots that were sent lately.
     sending: BTreeMap<MemberId, Sending>,
     /// Since when the links to other members are up.
@@ -194,6 +194,7 @@ impl Node {
             older,
             state,
             is_bootstrap,
+            reconciliation,
         } = recovered;
         // Not the commit index: it reaches the disk later than what it commits.
         let recovered_last = entries
@@ -248,6 +249,13 @@ impl Node {
         if let Some((entries, hard_state)) = bootstrap {
             node.consensus
                 .write_bootstrap(entries, hard_state, &mut node.out);
+        }
+        if let Some(reconciliation) = reconciliation {
+            // No `.snap` file describes etcd's `db` file, so a follower must get a new checkpoint.
+            node.checkpoints.record = None;
+            if reconciliation.is_file_stale {
+                node.make_checkpoint_due();
+            }
         }
         let checkpoint = node.checkpoints.record.clone();
         node.consensus.offer_checkpoint(checkpoint.as_ref());

@@ -2,7 +2,8 @@
 
 use quorate_proto::raftpb;
 
-use crate::apply::{self, RecoverError, State};
+use crate::apply::reconcile::Base;
+use crate::apply::{self, Reconciliation, RecoverError, State};
 use crate::checkpoint::MemberRecord;
 use crate::disk::Content;
 use crate::lease::{self, Lessor};
@@ -23,6 +24,8 @@ pub struct Recovered {
     pub(super) state: State,
     /// Whether entries and hard state are new and must be written first.
     pub(super) is_bootstrap: bool,
+    /// Set if the state comes from a file of etcd whose membership had to be verified.
+    pub(super) reconciliation: Option<Reconciliation>,
 }
 
 /// What the log on disk holds, as its recovery found it.
@@ -46,6 +49,34 @@ impl LogContents {
     /// ends them is missing. Nothing was said to anybody then, and the member is to be founded again, on this log.
     pub fn is_unfinished_founding(&self) -> bool {
         self.hard_state.is_empty() && self.snapshot_index == Index(0)
+    }
+
+    /// Checks that this log can continue a checkpoint at index `applied`.
+    pub(crate) fn check_against(&self, applied: Index) -> Result<(), RecoverError> {
+        if applied < self.snapshot_index {
+            return Err(RecoverError::Mismatch(format!(
+                "the log begins after index {}, but snap/db ends at index {}; restore snap/db from a backup, or remove \
+                 the data directory and add the member anew",
+                self.snapshot_index.0, applied.0
+            )));
+        }
+        let last = self
+            .entries
+            .last()
+            .map_or(self.snapshot_index.0, |entry| entry.index);
+        let commit = self.hard_state.commit;
+        if commit > last {
+            return Err(RecoverError::Mismatch(format!(
+                "entries up to index {commit} are committed, but the log ends at index {last}"
+            )));
+        }
+        if commit < self.snapshot_index.0 {
+            return Err(RecoverError::Mismatch(format!(
+                "the log says that index {} is in a snapshot, but only {commit} is committed",
+                self.snapshot_index.0
+            )));
+        }
+        Ok(())
     }
 
     /// [`Recovered::request_ids_begin_ms`], which looks at every entry, for who still waits for the image.
@@ -74,6 +105,7 @@ impl Recovered {
             older: Vec::new(),
             state: State::new(Lessor::new(lease)),
             is_bootstrap: true,
+            reconciliation: None,
         }
     }
 
@@ -85,6 +117,11 @@ impl Recovered {
     /// What was durable, the entries after the state, and the state: for tools that go on without a node.
     pub(crate) fn into_parts(self) -> (raftpb::HardState, Vec<raftpb::Entry>, State) {
         (self.hard_state, self.entries, self.state)
+    }
+
+    /// How the membership in etcd's `db` file was corrected; `None` if the file could be trusted.
+    pub fn reconciliation(&self) -> Option<&Reconciliation> {
+        self.reconciliation.as_ref()
     }
 
     /// The members that it knows of, by id.
@@ -110,6 +147,7 @@ impl Recovered {
             older: Vec::new(),
             state: State::new(Lessor::new(lease)),
             is_bootstrap: false,
+            reconciliation: None,
         }
     }
 
@@ -119,38 +157,34 @@ impl Recovered {
         log: LogContents,
         lease: lease::Config,
     ) -> Result<Self, RecoverError> {
+        Self::from_files(image, log, None, lease)
+    }
+
+    /// The same with the Raft snapshot that the log continues from, if that was read.
+    pub(crate) fn from_files(
+        image: Option<Content>,
+        log: LogContents,
+        base: Option<Base>,
+        lease: lease::Config,
+    ) -> Result<Self, RecoverError> {
         let state = match image {
             Some(image) => apply::state_of(image, lease)?,
             None => State::new(Lessor::new(lease)),
         };
-        Self::from_state(state, log)
+        Self::from_state(state, log, base)
     }
 
     /// The same with the state of an image that was read before.
-    pub(crate) fn from_state(state: State, log: LogContents) -> Result<Self, RecoverError> {
-        if state.index < log.snapshot_index {
-            return Err(RecoverError::Mismatch(format!(
-                "the log begins after index {}, but snap/db ends at index {}; restore snap/db from a backup, or remove \
-                 the data directory and add the member anew",
-                log.snapshot_index.0, state.index.0
-            )));
-        }
-        let last = log
-            .entries
-            .last()
-            .map_or(log.snapshot_index.0, |entry| entry.index);
-        let commit = log.hard_state.commit;
-        if commit > last {
-            return Err(RecoverError::Mismatch(format!(
-                "entries up to index {commit} are committed, but the log ends at index {last}"
-            )));
-        }
-        if commit < log.snapshot_index.0 {
-            return Err(RecoverError::Mismatch(format!(
-                "the log says that index {} is in a snapshot, but only {commit} is committed",
-                log.snapshot_index.0
-            )));
-        }
+    pub(crate) fn from_state(
+        mut state: State,
+        log: LogContents,
+        base: Option<Base>,
+    ) -> Result<Self, RecoverError> {
+        log.check_against(state.index)?;
+        let unknown = raftpb::ConfState::default();
+        let base =
+            base.unwrap_or_else(|| Base::new(log.snapshot_index, log.snapshot_term, &unknown));
+        let reconciliation = state.reconcile(&base, &log.entries, Index(log.hard_state.commit))?;
         let mut hard_state = log.hard_state;
         if hard_state.term != 0 && museum::strikes(Bug::VoteForgotten) {
             (hard_state.term, hard_state.vote) = (0, 0);
@@ -163,6 +197,7 @@ impl Recovered {
             older: log.older,
             state,
             is_bootstrap: false,
+            reconciliation,
         })
     }
 }

@@ -29,6 +29,14 @@ pub(super) struct Incoming {
     image: Box<ReceivedImage>,
 }
 
+/// A snapshot that Raft has accepted.
+#[derive(Debug)]
+pub(super) struct Accepted {
+    state: State,
+    /// Whether its file has a wrong membership, which `state` corrects.
+    is_stale: bool,
+}
+
 /// A snapshot that was sent, or is being sent.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sending {
@@ -44,10 +52,10 @@ impl Node {
         &mut self,
         from: MemberId,
         message: raftpb::Message,
-        image: Box<ReceivedImage>,
+        mut image: Box<ReceivedImage>,
     ) {
         let from_member = message.from == from.0 && !self.state.membership.is_removed(from);
-        if !from_member || !fits(&message, &image) {
+        if !from_member || image.reconcile(&message).is_err() || !fits(&message, &image) {
             return self.out.push(Output::Discard(image.install));
         }
         let waiting = self.incoming.replace(Incoming { message, image });
@@ -68,21 +76,29 @@ impl Node {
             return;
         };
         let record = record_of(&image.state);
-        let ReceivedImage { state, install } = *image;
+        let ReceivedImage {
+            state,
+            install,
+            is_stale,
+            ..
+        } = *image;
         // An installation that a crash has cut leaves an image, and so a state, that is ahead of the log. What is older
         // is of no use then; the same is taken, for the log's sake.
         if state.index < self.state.index {
             return self.out.push(Output::Discard(install));
         }
         match self.consensus.receive_snapshot(message, record, install) {
-            Ok(()) => self.accepted = Some(Box::new(state)),
+            Ok(()) => self.accepted = Some(Box::new(Accepted { state, is_stale })),
             Err(install) => self.out.push(Output::Discard(install)),
         }
     }
 
     /// The log begins anew after the snapshot, and so does the state.
     pub(super) fn restore(&mut self) {
-        let mut state = *self
+        let Accepted {
+            mut state,
+            is_stale,
+        } = *self
             .accepted
             .take()
             .expect("raft restores what it was given");
@@ -98,6 +114,9 @@ impl Node {
         let data_bytes = self.state.store.size_bytes();
         self.checkpoints
             .on_installed(record_of(&self.state), data_bytes);
+        if is_stale {
+            self.make_checkpoint_due();
+        }
         // It is on the disk before this member can lead and send it.
         self.consensus
             .offer_checkpoint(self.checkpoints.record.as_ref());
@@ -105,6 +124,12 @@ impl Node {
         self.answer_compactions();
         self.refresh_alarms();
         self.announce_peers();
+    }
+
+    /// Starts a checkpoint as soon as one more entry is applied. If it fails, the usual schedule
+    /// resumes.
+    pub(super) fn make_checkpoint_due(&mut self) {
+        self.checkpoints.bytes_since = u64::MAX;
     }
 
     /// Users, roles and what the views of them see become the image's. Which logins were revoked in between is not

@@ -6,7 +6,10 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::membershippb;
 
 use super::Node;
-use crate::types::Time;
+use crate::apply::v2;
+use crate::checkpoint::MemberRecord;
+use crate::member::version::major_minor;
+use crate::types::{Ticket, Time};
 
 /// An own proposal that had no effect for this long is made again.
 pub(super) const PROPOSAL_RETRY: Duration = Duration::from_secs(2);
@@ -92,6 +95,20 @@ impl Node {
             return;
         }
         self.upkeep.publish_due = self.now.after(PROPOSAL_RETRY);
+        // etcd 3.4 panics on the v3 request. Version 3.0 only means that the leader is undecided.
+        let version = self.state.cluster_version.as_deref().and_then(major_minor);
+        if version.is_some_and(|version| ((3, 1)..(3, 5)).contains(&version)) {
+            let member = MemberRecord {
+                id: self.config.member,
+                name: self.config.name.clone(),
+                client_urls: self.config.client_urls.clone(),
+                ..MemberRecord::default()
+            };
+            let id = self.ids.take();
+            return self
+                .proposals
+                .queue(Ticket(id), v2::publication(id, &member));
+        }
         let member_attributes = Some(membershippb::Attributes {
             name: self.config.name.clone(),
             client_urls: self.config.client_urls.clone(),

@@ -85,6 +85,9 @@ impl Replay {
     pub fn apply(&mut self, entry: &Entry) -> Result<(), OfflineError> {
         let next = self.state.index.next();
         if entry.index < next.0 {
+            if entry.index > self.state.membership_index().0 {
+                self.catch_up_membership(entry);
+            }
             return Ok(());
         }
         if entry.index > next.0 {
@@ -112,6 +115,8 @@ impl Replay {
                         .state
                         .apply(Time::default(), NO_QUOTA, &request, unwanted)?;
                     self.state.auth.take_token_changes();
+                } else {
+                    self.state.apply_v2(&entry.payload());
                 }
             }
             Ok(EntryType::EntryConfChange) => {
@@ -127,6 +132,18 @@ impl Replay {
             self.state.store.compact_step(usize::MAX);
         }
         Ok(())
+    }
+
+    /// Applies an entry to the membership only: the store of an etcd can be ahead of its commit
+    /// index.
+    fn catch_up_membership(&mut self, entry: &Entry) {
+        let (index, term) = (Index(entry.index), Term(entry.term));
+        let change = apply::reconcile::conf_change(entry);
+        let data = change.is_none().then(|| entry.payload());
+        self.state.catch_up_membership(index, term, data.as_ref());
+        if let Some(change) = change {
+            let _ = self.state.membership.apply(&change, self.learners_max);
+        }
     }
 
     /// Writes the data directory of a new cluster with this state, as a restore of a backup does.

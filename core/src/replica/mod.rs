@@ -16,9 +16,11 @@
 //! A failure is final: after a failed write or sync nothing is known of the files, and every later call returns the same
 //! error. What is written and when a checkpoint is due is decided by the node.
 
+mod dry_run;
 mod images;
 mod lender;
 mod open;
+mod preflight;
 #[cfg(test)]
 mod tests;
 
@@ -30,7 +32,9 @@ use quorate_proto::raftpb::Entry;
 pub use images::{image_to_send, read_arrived, write_checkpoint};
 pub use lender::Lender;
 pub use open::{Found, OpenError, Opened, ReadAhead, Vacant, open, prepare, read_ahead};
+pub(crate) use preflight::preflight;
 
+use crate::apply::reconcile::Base;
 use crate::boundary::{Input, Write};
 use crate::checkpoint::Install;
 use crate::disk::{Disk, DiskError, DiskFile as _, remove_on_error};
@@ -108,6 +112,8 @@ pub struct Replica<D: Disk> {
     disk: D,
     metadata: Metadata,
     wal: Wal<D>,
+    /// The Raft snapshot that the WAL continued from when it was opened, if recovery needs it.
+    base: Option<Base>,
     batch: Batch,
     /// Old entries to read and images to remove for this batch; empty between batches.
     reads: Vec<(Index, Index, u64)>,
@@ -125,6 +131,7 @@ impl<D: Disk> Replica<D> {
             disk,
             metadata,
             wal,
+            base: None,
             batch: Batch::default(),
             reads: Vec::new(),
             copies: Vec::new(),

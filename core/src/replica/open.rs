@@ -3,7 +3,7 @@
 //! A member never starts from nothing in silence: data that cannot be read, or are not what they should be, are an error
 //! that names them, and nothing on the disk is changed by then.
 
-use super::Replica;
+use super::{Replica, preflight};
 use crate::apply::{self, State};
 use crate::checkpoint::{self, DATABASE, DIRECTORY, SettleError};
 use crate::disk::{Content, Disk, DiskError, DiskErrorKind, DiskFile as _};
@@ -117,6 +117,7 @@ pub fn open<D: Disk + Clone>(mut disk: D, log: wal::Options) -> Result<Opened<D>
             None => Ok(Opened::Empty(Vacant { disk, log })),
         };
     }
+    let base = preflight(&mut disk, &log)?.map(|passed| passed.base);
     let recovered = wal::recover(disk.clone(), log)?;
     let snapshot = recovered.snapshots.last();
     let snapshot = snapshot.expect("recovery finds a snapshot record or fails");
@@ -134,7 +135,10 @@ pub fn open<D: Disk + Clone>(mut disk: D, log: wal::Options) -> Result<Opened<D>
         log,
         image,
         repair: recovered.repair,
-        replica: Replica::new(disk, recovered.metadata, recovered.wal),
+        replica: Replica {
+            base,
+            ..Replica::new(disk, recovered.metadata, recovered.wal)
+        },
     };
     Ok(if is_unfinished {
         Opened::Begun(found)
@@ -153,20 +157,25 @@ impl<D: Disk + Clone> Vacant<D> {
 
 impl<D: Disk> Found<D> {
     /// The state in which its node begins.
-    pub fn recover(self, lease: lease::Config) -> Result<(Recovered, Replica<D>), OpenError> {
-        let recovered = Recovered::from_disk(self.image, self.log, lease)?;
+    pub fn recover(mut self, lease: lease::Config) -> Result<(Recovered, Replica<D>), OpenError> {
+        let recovered =
+            Recovered::from_files(self.image, self.log, self.replica.base.take(), lease)?;
         Ok((recovered, self.replica))
     }
 
     /// The same with an image that was read before.
-    pub fn recover_after(self, ahead: ReadAhead) -> Result<(Recovered, Replica<D>), OpenError> {
-        let recovered = Recovered::from_state(ahead.0, self.log)?;
+    pub fn recover_after(mut self, ahead: ReadAhead) -> Result<(Recovered, Replica<D>), OpenError> {
+        let recovered = Recovered::from_state(ahead.0, self.log, self.replica.base.take())?;
         Ok((recovered, self.replica))
     }
 }
 
 fn read_image<D: Disk>(disk: &mut D) -> Result<Option<Content>, DiskError> {
-    match disk.open(DATABASE) {
+    read_file(disk, DATABASE)
+}
+
+pub(super) fn read_file<D: Disk>(disk: &mut D, path: &str) -> Result<Option<Content>, DiskError> {
+    match disk.open(path) {
         Ok(file) => file.content().map(Some),
         Err(error) if error.kind == DiskErrorKind::NotFound => Ok(None),
         Err(error) => Err(error),

@@ -13,6 +13,7 @@ mod images;
 mod leases;
 mod members;
 mod memory_disk;
+mod migration;
 mod policies;
 mod quota;
 mod reads;

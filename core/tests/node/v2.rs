@@ -97,6 +97,24 @@ fn names_and_versions_that_etcd_before_3_6_wrote_are_skipped() {
 }
 
 #[test]
+fn health_probes_and_v2_expirations_are_skipped() {
+    for (method, path) in [("QGET", ""), ("QGET", "/1/foo"), ("SYNC", "")] {
+        // As etcd encodes them: with an empty value, and `Dir` set to false.
+        let (method, path) = (field(2, method.as_bytes()), field(3, path.as_bytes()));
+        let request = [
+            vec![1 << 3, 77],
+            method,
+            path,
+            field(4, b""),
+            vec![5 << 3, 0],
+        ];
+        let (mut cluster, _) = restarted_with(request.concat());
+        assert_eq!(cluster.read(1, "key").as_deref(), Some("value"));
+        assert_eq!(cluster.nodes[&1].view().revision().0, 3, "two puts");
+    }
+}
+
+#[test]
 fn the_whole_log_of_an_etcd_3_5_is_replayed() {
     let mut log = Vec::new();
     flate2::read::GzDecoder::new(LOG_3_5)

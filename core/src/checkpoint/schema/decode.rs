@@ -42,6 +42,25 @@ impl Iterator for Rows {
 
 /// Everything but the rows, which are still to be read.
 pub(in crate::checkpoint) fn read(image: &Image) -> Result<(Contents, Rows), ImageError> {
+    read_buckets(image, |_| true)
+}
+
+/// Only the members, the versions and the Raft position, which are small whatever the size of the
+/// data.
+pub(in crate::checkpoint) fn read_membership(image: &Image) -> Result<Contents, ImageError> {
+    let wanted = [
+        bucket::CLUSTER,
+        bucket::MEMBERS,
+        bucket::MEMBERS_REMOVED,
+        bucket::META,
+    ];
+    Ok(read_buckets(image, |name| wanted.contains(&name))?.0)
+}
+
+fn read_buckets(
+    image: &Image,
+    is_wanted: impl Fn(&str) -> bool,
+) -> Result<(Contents, Rows), ImageError> {
     let mut contents = Contents::default();
     let mut rows = Rows { items: None };
     for item in image.root().items()? {
@@ -50,6 +69,7 @@ pub(in crate::checkpoint) fn read(image: &Image) -> Result<(Contents, Rows), Ima
             continue;
         };
         match std::str::from_utf8(bucket.name()).unwrap_or_default() {
+            name if !is_wanted(name) => {}
             bucket::KEY => rows.items = Some(bucket.items()?),
             bucket::META => read_meta(&bucket, &mut contents)?,
             bucket::AUTH => read_auth(&bucket, &mut contents)?,

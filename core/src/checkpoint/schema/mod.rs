@@ -30,8 +30,8 @@ use quorate_proto::raftpb::ConfState;
 use serde::{Deserialize, Serialize};
 
 pub use decode::Rows;
-pub(super) use decode::read;
 pub(crate) use decode::row;
+pub(super) use decode::{read, read_membership};
 pub(super) use encode::write;
 pub(crate) use lookup::Lookup;
 

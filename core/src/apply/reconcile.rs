@@ -1,0 +1,454 @@
+//! Membership reconciliation for a `db` file that etcd wrote.
+//!
+//! etcd 3.5 and older never read the `members` bucket. They rebuild the membership at every start
+//! from the last Raft snapshot and the conf changes after it, so errors in the bucket went
+//! unnoticed (`docs/migration.md` lists them) and survive upgrades. The `confState` key is no
+//! better: a restore leaves that of the old cluster in place, and 3.4 does not write it.
+//!
+//! [`reconcile`] rebuilds the membership the way those versions do. Its inputs are replicated, so
+//! every member gets the same result. It never guesses who votes: without evidence it returns an
+//! error.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use bytes::Bytes;
+use prost::Message as _;
+use quorate_proto::raftpb::{ConfChange, ConfChangeType, ConfState, Entry, EntryType, Snapshot};
+
+use super::{RecoverError, State, v2};
+use crate::checkpoint::snap::V2Contents;
+use crate::checkpoint::{Contents, MemberRecord};
+use crate::member::Membership;
+use crate::member::version::major_minor;
+use crate::types::{Index, MemberId, Term};
+
+/// The membership records of a `db` file that cannot be trusted.
+#[derive(Clone, Debug)]
+pub(crate) struct Unverified {
+    bucket: Membership,
+    /// Empty if the file has none.
+    conf_state: ConfState,
+    index: Index,
+    term: Term,
+    /// Whether etcd 3.5 or older may have written the file.
+    is_legacy: bool,
+}
+
+/// The Raft snapshot that the log continues from.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Base {
+    index: Index,
+    term: Term,
+    /// Empty at index 0, and if it is unknown.
+    conf_state: ConfState,
+    store: Option<V2Contents>,
+}
+
+/// The membership that Raft's history yields.
+#[derive(Debug)]
+pub(crate) struct Reconciled {
+    pub(crate) membership: Membership,
+    /// The last entry that `membership` reflects. It is lower than the file's consistent index when
+    /// etcd applied entries before its WAL recorded them as committed.
+    pub(crate) index: Index,
+    /// The term of the entry at the file's consistent index, as far as it is known.
+    pub(crate) term: Term,
+    pub(crate) report: Reconciliation,
+}
+
+/// How the membership in a `db` file of etcd differed from the Raft configuration.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Reconciliation {
+    /// The errors in the `members` bucket, by member id.
+    pub corrections: Vec<Correction>,
+    /// Top-level keys and directories of the v2 API in the Raft snapshot. Quorate does not keep
+    /// them.
+    pub dropped_v2_keys: Vec<String>,
+    /// Whether the file should be replaced by a checkpoint.
+    pub(crate) is_file_stale: bool,
+}
+
+/// One error in the `members` bucket.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Correction {
+    /// A voter was recorded as a learner.
+    Voter(MemberId),
+    /// A learner was recorded as a voter.
+    Learner(MemberId),
+    /// The bucket listed a member that is not in the cluster.
+    Zombie(MemberId),
+    /// The bucket did not list a member.
+    Missing(MemberId),
+    /// A current member was listed as removed.
+    NotRemoved(MemberId),
+    /// The peer URLs were out of date; these are the current ones.
+    PeerUrls(MemberId, Vec<String>),
+    /// The name or the client URLs were out of date.
+    Attributes(MemberId),
+}
+
+/// Rebuilds the membership of `stored` from `base` and the `entries` after it, of which those up to
+/// `commit` are known to be committed.
+pub(crate) fn reconcile(
+    stored: &Unverified,
+    base: &Base,
+    entries: &[Entry],
+    commit: Index,
+) -> Result<Reconciled, RecoverError> {
+    let has_history = match base.index {
+        Index(0) => !entries.is_empty() || stored.index == Index(0),
+        _ => !base.conf_state.voters.is_empty(),
+    };
+    if !has_history {
+        return stored.without_history();
+    }
+    // By the log matching property, one equal term shows that the file was built from these
+    // entries.
+    let logged = entries.iter().find(|entry| entry.index == stored.index.0);
+    let is_covered = logged.is_some_and(|entry| entry.term == stored.term.0);
+    let index = match is_covered {
+        true => stored.index,
+        false => stored.index.min(commit),
+    };
+    let (applied, later) = entries.split_at(entries.partition_point(|it| it.index <= index.0));
+
+    let mut replay = Replay::new(stored, base, entries);
+    applied.iter().for_each(|entry| replay.apply(entry));
+    let membership = replay.membership.clone();
+    let is_complete = index == stored.index;
+    // A v2 store of 3.6 is generated from the bucket. Only an older one is a second source.
+    let is_exact = stored.is_legacy && (base.store.is_some() || base.index == Index(0));
+    let needs_confirmation = if is_complete {
+        !is_exact && applied.iter().any(|entry| conf_change(entry).is_some())
+    } else {
+        // A follower catches up from its leader. A sole voter would lead with what it has.
+        let last = entries.last().map_or(base.index.0, |entry| entry.index);
+        last < stored.index.0 && membership.voters().count() == 1
+    };
+    if needs_confirmation {
+        stored.confirm(&membership)?;
+    }
+    if let Some(member) = membership.members().find(|it| it.peer_urls.is_empty()) {
+        return Err(conflict(format!(
+            "member {:x} is in the Raft configuration, but no file has its peer URLs",
+            member.id.0
+        )));
+    }
+
+    // 3.4 updates the bucket ahead of its consistent index. What later entries explain is no error.
+    let mut corrections = corrections(&stored.bucket, &membership);
+    let is_file_stale = membership != stored.bucket || membership.conf_state() != stored.conf_state;
+    if !corrections.is_empty() {
+        later.iter().for_each(|entry| replay.apply(entry));
+        let remaining = self::corrections(&stored.bucket, &replay.membership);
+        corrections.retain(|correction| remaining.contains(correction));
+    }
+    let logged_term = applied.last().map_or(base.term, |entry| Term(entry.term));
+    let keys = base.store.as_ref().map(|store| store.client_keys.clone());
+    Ok(Reconciled {
+        membership,
+        index,
+        term: match is_complete {
+            true => logged_term,
+            false => logged_term.max(stored.term),
+        },
+        report: Reconciliation {
+            corrections,
+            dropped_v2_keys: keys.unwrap_or_default(),
+            is_file_stale,
+        },
+    })
+}
+
+impl Unverified {
+    /// Returns `None` for a file that can be trusted: Quorate, or etcd 3.6 or newer, wrote it, and
+    /// its bucket agrees with its `confState`.
+    pub(crate) fn of(contents: &Contents) -> Option<Self> {
+        let removed = contents.members_removed.clone();
+        // An etcd that goes back to a checkpoint of Quorate leaves the storage version as it is.
+        let cluster_version = contents.cluster_version.as_deref().and_then(major_minor);
+        let stored = Self {
+            bucket: Membership::restore(contents.members.clone(), removed),
+            conf_state: sorted(&contents.conf_state),
+            index: contents.consistent_index,
+            term: contents.term,
+            is_legacy: contents.storage_version.is_none()
+                || matches!(cluster_version, Some((3, 4 | 5))),
+        };
+        let bucket = &stored.bucket;
+        let is_consistent = bucket.conf_state() == stored.conf_state
+            && !bucket.members().any(|member| bucket.is_removed(member.id));
+        (stored.is_legacy || !is_consistent).then_some(stored)
+    }
+
+    /// The file's consistent index.
+    pub(crate) fn index(&self) -> Index {
+        self.index
+    }
+
+    /// With only the file to go by, the one safe correction is a promotion: it cannot be undone, so
+    /// a voter in `confState` is a voter even if `confState` is old.
+    fn without_history(&self) -> Result<Reconciled, RecoverError> {
+        let mut members: Vec<_> = self.bucket.members().cloned().collect();
+        for member in &mut members {
+            member.is_learner &= !self.conf_state.voters.contains(&member.id.0);
+        }
+        let membership = with_removed(members, self.bucket.removed());
+        let has_conf_state = !self.conf_state.voters.is_empty();
+        if membership.conf_state() != self.conf_state && (has_conf_state || self.is_legacy) {
+            return Err(conflict(format!(
+                "the members bucket has {}, confState has {}, and the .snap file that would decide \
+                 is missing or damaged",
+                describe(&self.bucket.conf_state()),
+                describe(&self.conf_state),
+            )));
+        }
+        Ok(Reconciled {
+            report: Reconciliation {
+                corrections: corrections(&self.bucket, &membership),
+                dropped_v2_keys: Vec::new(),
+                is_file_stale: membership != self.bucket,
+            },
+            membership,
+            index: self.index,
+            term: self.term,
+        })
+    }
+
+    /// Requires the bucket or `confState` to agree with `membership` on voters and learners.
+    fn confirm(&self, membership: &Membership) -> Result<(), RecoverError> {
+        let derived = membership.conf_state();
+        if derived == self.conf_state || derived == self.bucket.conf_state() {
+            return Ok(());
+        }
+        Err(conflict(format!(
+            "the WAL yields {}, but the members bucket has {} and confState has {}",
+            describe(&derived),
+            describe(&self.bucket.conf_state()),
+            describe(&self.conf_state),
+        )))
+    }
+
+    fn has_seen(&self, id: MemberId) -> bool {
+        self.bucket.member(id).is_some()
+            || self.bucket.is_removed(id)
+            || self.conf_state.learners.contains(&id.0)
+            || self.conf_state.voters.contains(&id.0)
+    }
+}
+
+impl Base {
+    /// A snapshot of which only the WAL record is known.
+    pub(crate) fn new(index: Index, term: Term, conf_state: &ConfState) -> Self {
+        Self {
+            index,
+            term,
+            conf_state: sorted(conf_state),
+            store: None,
+        }
+    }
+
+    /// The snapshot in a `.snap` file, or in a leader's message.
+    pub(crate) fn of(snapshot: &Snapshot) -> Self {
+        let metadata = &snapshot.metadata;
+        let (index, term) = (Index(metadata.index), Term(metadata.term));
+        Self {
+            store: snapshot.data.as_deref().and_then(V2Contents::decode),
+            ..Self::new(index, term, &metadata.conf_state)
+        }
+    }
+}
+
+/// Applies entries to a membership with the outcome that they had in etcd.
+struct Replay<'a> {
+    stored: &'a Unverified,
+    membership: Membership,
+    /// Learners that etcd lists as voters, because `member update` clears the flag. Raft still
+    /// counts them as learners, and etcd rejects their promotion.
+    unpromotable: BTreeSet<MemberId>,
+}
+
+impl<'a> Replay<'a> {
+    /// Raft's configuration decides who is a member and who votes. The stores only supply
+    /// addresses.
+    fn new(stored: &'a Unverified, base: &Base, entries: &[Entry]) -> Self {
+        let listed = base.store.as_ref().map_or(&[][..], |store| &store.members);
+        let ConfState {
+            voters, learners, ..
+        } = &base.conf_state;
+        let members = voters.iter().chain(learners).map(|&id| {
+            let known = listed.iter().find(|member| member.id.0 == id);
+            let known = known.or_else(|| stored.bucket.member(MemberId(id)));
+            MemberRecord {
+                id: MemberId(id),
+                is_learner: learners.contains(&id),
+                ..known.cloned().unwrap_or_default()
+            }
+        });
+        let removed: Vec<_> = match &base.store {
+            Some(store) => store.removed.clone(),
+            None if base.index == Index(0) => Vec::new(),
+            None => {
+                // The bucket also has the removals that are still to be replayed.
+                let changes = entries.iter().filter_map(conf_change);
+                let changed: BTreeSet<_> = changes.map(|change| change.node_id).collect();
+                let removed = stored.bucket.removed();
+                removed.filter(|id| !changed.contains(&id.0)).collect()
+            }
+        };
+        let unpromotable = listed
+            .iter()
+            .filter(|member| !member.is_learner && learners.contains(&member.id.0));
+        Self {
+            stored,
+            membership: with_removed(members.collect(), removed.into_iter()),
+            unpromotable: unpromotable.map(|member| member.id).collect(),
+        }
+    }
+
+    fn apply(&mut self, entry: &Entry) {
+        let Some(change) = conf_change(entry) else {
+            return v2::apply_publication(&mut self.membership, &entry.payload());
+        };
+        let id = MemberId(change.node_id);
+        let is_promotion = change.kind() == Ok(ConfChangeType::ConfChangeAddNode);
+        let was_promoted = self.stored.conf_state.voters.contains(&id.0);
+        if is_promotion && self.unpromotable.contains(&id) && !was_promoted {
+            return;
+        }
+        // etcd's limit on learners is a flag, and no file records it. But every version writes an
+        // accepted addition to the bucket, and the limit is at least one.
+        let learners_max = match self.stored.has_seen(id) {
+            true => usize::MAX,
+            false => 1,
+        };
+        let is_accepted = self.membership.apply(&change, learners_max).is_ok();
+        let is_update = change.kind() == Ok(ConfChangeType::ConfChangeUpdateNode);
+        if is_accepted && is_update && self.stored.is_legacy {
+            self.unpromotable.insert(id);
+        }
+    }
+}
+
+impl State {
+    /// Replaces an unverified membership with the reconciled one. Returns `None` if there is none.
+    pub(crate) fn reconcile(
+        &mut self,
+        base: &Base,
+        entries: &[Entry],
+        commit: Index,
+    ) -> Result<Option<Reconciliation>, RecoverError> {
+        let Some(stored) = &self.unverified else {
+            return Ok(None);
+        };
+        let reconciled = reconcile(stored, base, entries, commit)?;
+        self.unverified = None;
+        self.membership = reconciled.membership;
+        self.membership_index = Some(reconciled.index).filter(|index| *index < self.index);
+        self.term = reconciled.term;
+        Ok(Some(reconciled.report))
+    }
+
+    /// The last entry that the membership reflects.
+    pub(crate) fn membership_index(&self) -> Index {
+        self.membership_index.unwrap_or(self.index)
+    }
+
+    /// Takes a committed entry that the store reflects and the membership does not. Applies it
+    /// unless it is a conf change, which the caller applies.
+    pub(crate) fn catch_up_membership(&mut self, index: Index, term: Term, data: Option<&Bytes>) {
+        if let Some(data) = data {
+            v2::apply_publication(&mut self.membership, data);
+        }
+        self.membership_index = Some(index).filter(|index| *index < self.index);
+        if index == self.index {
+            self.term = term;
+        }
+    }
+}
+
+impl fmt::Display for Correction {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (id, what) = match self {
+            Self::Voter(id) => (id, "is a voter, but was recorded as a learner"),
+            Self::Learner(id) => (id, "is a learner, but was recorded as a voter"),
+            Self::Zombie(id) => (id, "is not in the cluster, but was recorded as a member"),
+            Self::Missing(id) => (id, "is in the cluster, but was not recorded"),
+            Self::NotRemoved(id) => (id, "is in the cluster, but was recorded as removed"),
+            Self::Attributes(id) => (id, "had an outdated name or client URLs"),
+            Self::PeerUrls(id, urls) => {
+                return write!(f, "member {:x} has moved to {}", id.0, urls.join(","));
+            }
+        };
+        write!(f, "member {:x} {what}", id.0)
+    }
+}
+
+fn corrections(bucket: &Membership, actual: &Membership) -> Vec<Correction> {
+    let members = bucket.members().chain(actual.members());
+    let ids: BTreeSet<_> = members.map(|member| member.id).collect();
+    let mut found = Vec::new();
+    for id in ids {
+        let Some(member) = actual.member(id) else {
+            found.push(Correction::Zombie(id));
+            continue;
+        };
+        if bucket.is_removed(id) {
+            found.push(Correction::NotRemoved(id));
+        }
+        let Some(recorded) = bucket.member(id) else {
+            found.push(Correction::Missing(id));
+            continue;
+        };
+        match (recorded.is_learner, member.is_learner) {
+            (true, false) => found.push(Correction::Voter(id)),
+            (false, true) => found.push(Correction::Learner(id)),
+            _ => {}
+        }
+        if recorded.peer_urls != member.peer_urls {
+            found.push(Correction::PeerUrls(id, member.peer_urls.clone()));
+        }
+        if (&recorded.name, &recorded.client_urls) != (&member.name, &member.client_urls) {
+            found.push(Correction::Attributes(id));
+        }
+    }
+    found
+}
+
+/// A membership in which no current member counts as removed.
+fn with_removed(members: Vec<MemberRecord>, removed: impl Iterator<Item = MemberId>) -> Membership {
+    let is_gone = |id: &MemberId| members.iter().all(|member| member.id != *id);
+    let removed = removed.filter(is_gone).collect();
+    Membership::restore(members, removed)
+}
+
+/// The conf change in an entry, if it is one.
+pub(crate) fn conf_change(entry: &Entry) -> Option<ConfChange> {
+    let is_change = entry.kind() == Ok(EntryType::EntryConfChange);
+    is_change.then(|| ConfChange::decode(entry.payload()).ok())?
+}
+
+fn sorted(conf_state: &ConfState) -> ConfState {
+    let mut sorted = ConfState::simple(conf_state.voters.clone(), conf_state.learners.clone());
+    sorted.voters.sort_unstable();
+    sorted.learners.sort_unstable();
+    sorted
+}
+
+fn describe(conf_state: &ConfState) -> String {
+    let ConfState {
+        voters, learners, ..
+    } = conf_state;
+    format!("voters {voters:x?} and learners {learners:x?}")
+}
+
+fn conflict(evidence: String) -> RecoverError {
+    RecoverError::Mismatch(format!(
+        "cannot determine the membership: {evidence}. If the cluster has a quorum, remove this \
+         member and add it again with an empty data directory. Otherwise start a new cluster from \
+         a copy of member/snap/db: quorateutl snapshot restore --skip-hash-check"
+    ))
+}

@@ -1,0 +1,90 @@
+//! The v2 requests in which etcd 3.5 and older publish a member's attributes and the cluster
+//! version.
+//!
+//! They are applied like their v3 counterparts, so that every member reports the same names and
+//! client URLs. No other v2 request has an effect here.
+
+use bytes::Bytes;
+use prost::Message;
+use quorate_proto::membershippb::ClusterMemberAttrSetRequest;
+
+use super::State;
+use crate::checkpoint::MemberRecord;
+use crate::checkpoint::snap::Attributes;
+use crate::checkpoint::to_go_json;
+use crate::member::Membership;
+use crate::member::version::major_minor;
+use crate::types::MemberId;
+
+/// The fields of `etcdserverpb.Request` that matter here.
+#[derive(Clone, PartialEq, Message)]
+struct Request {
+    #[prost(uint64, tag = "1")]
+    id: u64,
+    #[prost(string, tag = "2")]
+    method: String,
+    #[prost(string, tag = "3")]
+    path: String,
+    #[prost(string, tag = "4")]
+    value: String,
+    /// Always written. Its wire type makes the entry invalid as a v3 request, which is how etcd
+    /// recognizes a v2 request.
+    #[prost(bool, required, tag = "5")]
+    is_directory: bool,
+}
+
+/// One field of `InternalRaftRequest`. Decoding it skips the others, however deeply they nest.
+#[derive(Clone, PartialEq, Message)]
+struct V3Publication {
+    #[prost(message, optional, tag = "1301")]
+    set: Option<ClusterMemberAttrSetRequest>,
+}
+
+impl State {
+    /// Applies an entry that [`super::entry::read`] skips. Returns the member that it publishes.
+    pub(crate) fn apply_v2(&mut self, entry: &Bytes) -> Option<MemberId> {
+        let request = put(entry)?;
+        if request.path == "/0/version" && major_minor(&request.value).is_some() {
+            self.cluster_version = Some(request.value);
+            return None;
+        }
+        set_attributes(&mut self.membership, &request)
+    }
+}
+
+/// Applies a normal entry if it publishes a member's attributes, in either format.
+pub(crate) fn apply_publication(membership: &mut Membership, entry: &Bytes) {
+    if let Some(request) = put(entry) {
+        set_attributes(membership, &request);
+    } else if let Ok(V3Publication { set: Some(set) }) = V3Publication::decode(entry.clone()) {
+        let attributes = set.member_attributes.unwrap_or_default();
+        let id = MemberId(set.member_id);
+        membership.set_attributes(id, attributes.name, attributes.client_urls);
+    }
+}
+
+/// The entry that publishes a member's attributes in a cluster with etcd 3.4 members.
+pub(crate) fn publication(request_id: u64, member: &MemberRecord) -> Bytes {
+    let json = to_go_json(&Attributes::of(member));
+    let request = Request {
+        id: request_id,
+        method: "PUT".to_owned(),
+        path: format!("/0/members/{:x}/attributes", member.id.0),
+        value: String::from_utf8(json).expect("JSON is UTF-8"),
+        is_directory: false,
+    };
+    request.encode_to_vec().into()
+}
+
+fn put(entry: &Bytes) -> Option<Request> {
+    let request = Request::decode(entry.clone()).ok()?;
+    (request.method == "PUT").then_some(request)
+}
+
+fn set_attributes(membership: &mut Membership, request: &Request) -> Option<MemberId> {
+    let id = request.path.strip_prefix("/0/members/")?;
+    let id = MemberId(u64::from_str_radix(id.strip_suffix("/attributes")?, 16).ok()?);
+    let Attributes { name, client_urls } = serde_json::from_str(&request.value).ok()?;
+    membership.set_attributes(id, name, client_urls);
+    Some(id)
+}

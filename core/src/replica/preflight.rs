@@ -1,0 +1,121 @@
+//! Read-only check of a data directory whose `db` file etcd wrote.
+//!
+//! Recovery repairs the WAL and deletes temporary files before it looks at the `db` file. This
+//! check runs first, so that a refused migration leaves every byte as etcd left it.
+
+use quorate_proto::etcdserverpb::InternalRaftRequest;
+use quorate_proto::raftpb::{Entry, EntryType};
+use quorate_proto::read::{ReadError, decode};
+
+use super::dry_run::DryRun;
+use super::open::{OpenError, read_file};
+use crate::apply::reconcile::{Base, Reconciled, Unverified, reconcile};
+use crate::apply::{RecoverError, entry};
+use crate::boundary::SnapshotRecord;
+use crate::checkpoint::{self, Contents, DATABASE, DIRECTORY, ImageError, snap};
+use crate::disk::{Disk, DiskError};
+use crate::node::LogContents;
+use crate::types::Index;
+use crate::wal;
+
+/// A directory that passed the check.
+pub(crate) struct Preflight {
+    /// The Raft snapshot that its WAL continues from.
+    pub(crate) base: Base,
+    /// `None` if a received snapshot is about to replace the `db` file, and can be trusted.
+    pub(crate) reconciled: Option<Reconciled>,
+}
+
+/// Checks that a member can start. Returns `None` for a `db` file that needs no reconciliation, or
+/// that is missing or damaged: recovery handles those.
+pub(crate) fn preflight<D: Disk + Clone>(
+    disk: &mut D,
+    options: &wal::Options,
+) -> Result<Option<Preflight>, OpenError> {
+    let Some(mut contents) = read_contents(disk, DATABASE)? else {
+        return Ok(None);
+    };
+    let is_trusted = Unverified::of(&contents).is_none();
+    if (is_trusted && checkpoint::is_settled(disk)?) || !wal::exists(disk, options)? {
+        return Ok(None);
+    }
+    let recovered = wal::recover(DryRun(disk.clone()), options.clone())?;
+    let record = recovered.snapshots.last();
+    let record = record.expect("recovery finds a snapshot record or fails");
+    let log = LogContents {
+        hard_state: recovered.hard_state,
+        snapshot_index: record.index,
+        snapshot_term: record.term,
+        entries: recovered.entries,
+        older: recovered.older,
+    };
+    if log.is_unfinished_founding() {
+        return Ok(None);
+    }
+    if contents.consistent_index < record.index {
+        // etcd logs a received snapshot before it installs the file; `settle` finishes that.
+        let received = format!("{DIRECTORY}/{:016x}.snap.db", record.index.0);
+        contents = read_contents(disk, &received)?.unwrap_or(contents);
+    }
+    log.check_against(contents.consistent_index)?;
+    let base = read_base(disk, record)?;
+    let Some(stored) = Unverified::of(&contents) else {
+        let reconciled = None;
+        return Ok(Some(Preflight { base, reconciled }));
+    };
+    let commit = Index(log.hard_state.commit);
+    let reconciled = Some(reconcile(&stored, &base, &log.entries, commit)?);
+    let unapplied = stored.index().0 + 1..=commit.0;
+    let entries = log.entries.iter();
+    let mut replayed = entries.filter(|entry| unapplied.contains(&entry.index));
+    // etcd lists at least one member in every file that it has run on.
+    if !contents.members.is_empty() {
+        replayed.try_for_each(check_entry)?;
+    }
+    Ok(Some(Preflight { base, reconciled }))
+}
+
+fn read_contents<D: Disk>(disk: &mut D, path: &str) -> Result<Option<Contents>, OpenError> {
+    let Some(mut file) = read_file(disk, path)? else {
+        return Ok(None);
+    };
+    let bytes = file.bytes().clone();
+    // A damaged checkpoint must be reported as damaged, not as a conflict or an unknown version.
+    let mut is_damaged = || checkpoint::check_seal(bytes.clone(), |n| file.on_read(n)).is_err();
+    match checkpoint::load_membership(bytes.clone()) {
+        Ok(contents) if Unverified::of(&contents).is_none() || !is_damaged() => Ok(Some(contents)),
+        Err(error @ ImageError::Version(_)) if !is_damaged() => {
+            Err(RecoverError::Image(error).into())
+        }
+        _ => Ok(None),
+    }
+}
+
+fn read_base<D: Disk>(disk: &mut D, record: &SnapshotRecord) -> Result<Base, DiskError> {
+    let path = format!("{DIRECTORY}/{}", snap::name(record.term, record.index));
+    let snapshot = read_file(disk, &path)?.and_then(|file| snap::snapshot(file.bytes()));
+    Ok(match snapshot {
+        Some(snapshot) if snapshot.metadata.index == record.index.0 => Base::of(&snapshot),
+        _ => Base::new(record.index, record.term, &record.conf_state),
+    })
+}
+
+/// Refuses an entry that would stop the member when it is replayed.
+fn check_entry(entry: &Entry) -> Result<(), RecoverError> {
+    let data = entry.payload();
+    if entry.kind() != Ok(EntryType::EntryNormal) || data.is_empty() {
+        return Ok(());
+    }
+    // Only a transaction nests that deeply, and decoding it takes a larger stack than this thread
+    // has.
+    let request = decode::<InternalRaftRequest>(data.clone());
+    if matches!(request, Err(ReadError::TooDeep)) {
+        return Ok(());
+    }
+    match entry::obstacle(&data) {
+        Some(reason) => Err(RecoverError::Mismatch(
+            entry::stuck(entry.index, reason).to_string(),
+        )),
+        None => Ok(()),
+    }
+}

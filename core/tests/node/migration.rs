@@ -1,0 +1,519 @@
+//! Migration from data that real etcd 3.4 and 3.5 wrote; `data/migration/README.md` has the recipe.
+
+use std::collections::BTreeMap;
+use std::io::Read as _;
+
+use bytes::Bytes;
+use quorate_core::apply::Correction;
+use quorate_core::boundary::{Input, Write};
+use quorate_core::checkpoint::{self, Arrival, Contents, DATABASE, DIRECTORY, MemberRecord};
+use quorate_core::disk::{Disk as _, DiskFile as _};
+use quorate_core::node::{LogContents, Recovered};
+use quorate_core::offline::{self, Survivor};
+use quorate_core::replica::{self, OpenError, Opened, Replica, Work};
+use quorate_core::{Index, MemberId, Term, lease, wal};
+use quorate_proto::raftpb::{self, ConfChange, ConfChangeType, ConfState, Entry, HardState};
+use quorate_proto::{decode, snappb};
+
+use super::cluster::{Cluster, Disk, member};
+use super::memory_disk::MemoryDisk;
+
+const SEGMENT: &str = "member/wal/0000000000000000-0000000000000000.wal";
+
+struct Fixture {
+    name: &'static str,
+    db: &'static [u8],
+    wal: &'static [u8],
+    snap: Option<&'static [u8]>,
+    /// The member list that etcd served.
+    members: &'static str,
+}
+
+macro_rules! fixture {
+    ($name:literal $(, $snap:literal)?) => {
+        Fixture {
+            name: $name,
+            db: include_bytes!(concat!("../data/migration/", $name, "/db.gz")),
+            wal: include_bytes!(concat!("../data/migration/", $name, "/wal.gz")),
+            snap: fixture!(@snap $name $($snap)?),
+            members: include_str!(concat!("../data/migration/", $name, "/members.txt")),
+        }
+    };
+    (@snap $name:literal) => { None };
+    (@snap $name:literal $snap:literal) => {
+        Some(include_bytes!(concat!("../data/migration/", $name, "/", $snap)))
+    };
+}
+
+const PROMOTED_3_4: Fixture = fixture!("3.4-promoted");
+const RESTORED_3_4: Fixture = fixture!("3.4-restored", "snap.gz");
+const PROMOTED: Fixture = fixture!("3.5-promoted");
+const SNAPSHOTTED: Fixture = fixture!("3.5-snapshotted", "snap.gz");
+const UPGRADED: Fixture = fixture!("3.5-upgraded", "snap.gz");
+const ALL: [Fixture; 9] = [
+    PROMOTED_3_4,
+    fixture!("3.4-snapshotted", "snap.gz"),
+    RESTORED_3_4,
+    fixture!("3.4-forced", "snap.gz"),
+    PROMOTED,
+    SNAPSHOTTED,
+    fixture!("3.5-restored", "snap.gz"),
+    fixture!("3.5-forced", "snap.gz"),
+    UPGRADED,
+];
+
+impl Fixture {
+    fn disk(&self) -> MemoryDisk {
+        let mut disk = self.disk_without_snap();
+        if let Some(file) = self.snap {
+            let raftpb::SnapshotMetadata { term, index, .. } = self.snapshot().metadata;
+            let path = format!("{DIRECTORY}/{term:016x}-{index:016x}.snap");
+            put_file(&mut disk, &path, &gunzip(file));
+        }
+        disk
+    }
+
+    fn disk_without_snap(&self) -> MemoryDisk {
+        let mut disk = MemoryDisk::default();
+        put_file(&mut disk, DATABASE, &gunzip(self.db));
+        put_file(&mut disk, SEGMENT, &gunzip(self.wal));
+        disk
+    }
+
+    fn snapshot(&self) -> raftpb::Snapshot {
+        let file: snappb::Snapshot = decode(gunzip(self.snap.unwrap())).unwrap();
+        decode(file.data).unwrap()
+    }
+
+    fn members(&self) -> Vec<MemberRecord> {
+        let parse = |line: &str| {
+            let cells: Vec<_> = line.split(", ").collect();
+            MemberRecord {
+                id: MemberId(u64::from_str_radix(cells[0], 16).unwrap()),
+                name: cells[2].to_owned(),
+                peer_urls: vec![cells[3].to_owned()],
+                client_urls: vec![cells[4].to_owned()],
+                is_learner: cells[5] == "true",
+            }
+        };
+        let mut members: Vec<_> = self.members.lines().map(parse).collect();
+        members.sort_by_key(|member| member.id);
+        members
+    }
+
+    fn conf_state(&self) -> ConfState {
+        let voters = self.members().into_iter().map(|member| member.id.0);
+        ConfState::simple(voters.collect(), Vec::new())
+    }
+
+    fn id(&self, name: &str) -> MemberId {
+        let mut members = self.members().into_iter();
+        members.find(|member| member.name == name).unwrap().id
+    }
+}
+
+fn gunzip(compressed: &[u8]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    let mut decoder = flate2::read::GzDecoder::new(compressed);
+    decoder.read_to_end(&mut bytes).unwrap();
+    bytes
+}
+
+fn put_file(disk: &mut MemoryDisk, path: &str, bytes: &[u8]) {
+    disk.create(path, 0).unwrap().write_at(0, bytes).unwrap();
+}
+
+fn files(disk: &mut MemoryDisk) -> BTreeMap<String, Bytes> {
+    let paths = disk.list("member").unwrap().into_iter();
+    let read = |name| disk.open(&format!("member/{name}")).unwrap().read();
+    paths
+        .clone()
+        .zip(paths.map(read).map(Result::unwrap))
+        .collect()
+}
+
+fn contents(disk: &mut MemoryDisk) -> Contents {
+    let file = disk.open(DATABASE).unwrap().read().unwrap();
+    checkpoint::load(file).unwrap().contents
+}
+
+fn rewrite(disk: &mut MemoryDisk, change: impl FnOnce(&mut Contents)) {
+    let file = disk.open(DATABASE).unwrap().read().unwrap();
+    let checkpoint::Loaded { mut contents, rows } = checkpoint::load(file).unwrap();
+    change(&mut contents);
+    let file = disk.create(DATABASE, 0).unwrap();
+    checkpoint::write_image(file, &contents, rows.map(Result::unwrap)).unwrap();
+}
+
+fn options() -> wal::Options {
+    wal::Options {
+        segment_bytes: 128 << 10,
+        ..wal::Options::default()
+    }
+}
+
+fn open(disk: &MemoryDisk) -> Result<(Recovered, Replica<MemoryDisk>), OpenError> {
+    match replica::open(disk.clone(), options())? {
+        Opened::Ready(found) => found.recover(lease::Config::default()),
+        _ => panic!("the directory holds a member"),
+    }
+}
+
+fn append(replica: &mut Replica<MemoryDisk>, writes: Vec<Write>) {
+    let mut work = writes.into_iter().map(Work::Append).collect();
+    replica.append(&mut work).unwrap();
+    replica.finish(&mut Vec::new()).unwrap();
+}
+
+/// Runs one member, whose peers are down, for several election timeouts.
+fn run_alone(files: &MemoryDisk, id: MemberId, recovered: Recovered) -> Cluster {
+    let mut cluster = Cluster::new(0);
+    let disk = Disk {
+        files: files.clone(),
+        ..Disk::default()
+    };
+    cluster.disks.insert(id.0, disk);
+    cluster.start(id.0, recovered);
+    (0..500).for_each(|_| cluster.step());
+    assert_eq!(cluster.stopped, BTreeMap::new());
+    cluster
+}
+
+#[track_caller]
+fn assert_runs_with_etcds_members(fixture: &Fixture, disk: &MemoryDisk) {
+    let (name, id) = (fixture.name, fixture.id("n1"));
+    let (recovered, _) = open(disk).unwrap_or_else(|error| panic!("{name}: {error}"));
+    let cluster = run_alone(disk, id, recovered);
+    let node = &cluster.nodes[&id.0];
+    assert!(!node.is_leader(), "{name}: one voter of three leads alone");
+    assert_eq!(node.conf_state(), fixture.conf_state(), "{name}");
+    let expected = quorate_core::member::Membership::restore(fixture.members(), Vec::new());
+    assert_eq!(*node.status().members, expected.to_proto(), "{name}");
+}
+
+#[test]
+fn a_member_runs_with_the_members_that_etcd_listed() {
+    for fixture in ALL {
+        let disk = fixture.disk();
+        assert_runs_with_etcds_members(&fixture, &disk);
+        assert_runs_with_etcds_members(&fixture, &disk);
+    }
+}
+
+#[test]
+fn a_health_probe_in_the_wal_of_etcd_3_4_is_not_replayed_as_a_put() {
+    let (disk, own) = (PROMOTED_3_4.disk(), PROMOTED_3_4.id("n1"));
+    let (recovered, _) = open(&disk).unwrap();
+    let before = recovered.view().revision();
+    let cluster = run_alone(&disk, own, recovered);
+    assert!(cluster.status(own.0).applied > contents(&mut PROMOTED_3_4.disk()).consistent_index);
+    assert_eq!(cluster.status(own.0).revision, before);
+}
+
+#[test]
+fn corrections_and_dropped_v2_keys_are_reported() {
+    let (recovered, _) = open(&SNAPSHOTTED.disk()).unwrap();
+    let report = recovered.reconciliation().unwrap();
+    let moved = vec!["http://127.0.0.1:24123".to_owned()];
+    for correction in [
+        Correction::Voter(SNAPSHOTTED.id("n2")),
+        Correction::Voter(SNAPSHOTTED.id("n3")),
+        Correction::PeerUrls(SNAPSHOTTED.id("n3"), moved),
+    ] {
+        assert!(report.corrections.contains(&correction), "{report:?}");
+    }
+    assert_eq!(report.dropped_v2_keys, ["/flannel"]);
+
+    let (recovered, _) = open(&UPGRADED.disk()).unwrap();
+    let corrections = recovered.reconciliation().unwrap().corrections.iter();
+    let zombies = corrections.filter(|it| matches!(it, Correction::Zombie(_)));
+    assert_eq!(zombies.count(), 3);
+
+    let (recovered, _) = open(&PROMOTED_3_4.disk()).unwrap();
+    assert_eq!(recovered.reconciliation().unwrap().corrections, []);
+}
+
+#[test]
+fn errors_that_survived_an_upgrade_to_etcd_3_6_are_corrected() {
+    for fixture in [PROMOTED, SNAPSHOTTED, UPGRADED] {
+        let mut disk = fixture.disk();
+        rewrite(&mut disk, |contents| {
+            contents.storage_version = Some("3.6.0".to_owned());
+            contents.cluster_version = Some("3.6.0".to_owned());
+        });
+        assert_runs_with_etcds_members(&fixture, &disk);
+    }
+}
+
+#[test]
+fn neither_the_bucket_nor_conf_state_overrules_the_raft_log() {
+    for fixture in [PROMOTED, SNAPSHOTTED] {
+        let (mut disk, own) = (fixture.disk(), fixture.id("n1"));
+        rewrite(&mut disk, |contents| {
+            contents.members.retain(|member| member.id == own);
+            contents.members_removed = vec![own];
+            contents.conf_state = ConfState::simple(vec![own.0], Vec::new());
+        });
+        assert_runs_with_etcds_members(&fixture, &disk);
+    }
+}
+
+#[test]
+fn the_snapshot_record_of_etcd_3_5_replaces_a_lost_snap_file() {
+    for fixture in [SNAPSHOTTED, fixture!("3.5-forced", "snap.gz")] {
+        let (recovered, _) = open(&fixture.disk_without_snap()).unwrap();
+        let members = recovered.members();
+        let voters = members.iter().filter(|member| !member.is_learner);
+        let voters: Vec<_> = voters.map(|member| member.id.0).collect();
+        assert_eq!(voters, fixture.conf_state().voters, "{}", fixture.name);
+    }
+}
+
+/// Adds what a killed etcd leaves behind and recovery would clean up.
+fn refusal(mut disk: MemoryDisk) -> String {
+    put_file(&mut disk, "member/wal/0.tmp", &[0; 64]);
+    put_file(&mut disk, "member/snap/tmp123", b"part of a snapshot");
+    let before = files(&mut disk);
+    let error = open(&disk).err().expect("the start is refused");
+    assert!(files(&mut disk) == before, "the directory has changed");
+    error.to_string()
+}
+
+#[test]
+fn a_membership_that_cannot_be_determined_is_refused_and_nothing_changes() {
+    let error = refusal(RESTORED_3_4.disk_without_snap());
+    assert!(error.contains("cannot determine the membership"), "{error}");
+    assert!(error.contains("remove this member and add it"), "{error}");
+}
+
+#[test]
+fn a_db_file_behind_the_wal_is_refused_and_nothing_changes() {
+    let mut disk = SNAPSHOTTED.disk();
+    rewrite(&mut disk, |contents| contents.consistent_index = Index(0));
+    let error = refusal(disk);
+    assert!(error.contains("snap/db ends at index 0"), "{error}");
+}
+
+#[test]
+fn a_v2_write_that_would_be_replayed_is_refused_and_nothing_changes() {
+    let mut disk = PROMOTED.disk();
+    rewrite(&mut disk, |contents| contents.consistent_index = Index(0));
+    let error = refusal(disk);
+    assert!(error.contains("cannot be applied"), "{error}");
+}
+
+#[test]
+fn force_new_cluster_removes_the_real_members_and_the_result_is_checkpointed() {
+    for fixture in ALL {
+        let (mut disk, own) = (fixture.disk(), fixture.id("n1"));
+        let (mut recovered, mut replica) = open(&disk).unwrap();
+        let forced = recovered.force_new_cluster(own, 1).unwrap();
+        let ids = fixture.members().into_iter().map(|member| member.id);
+        let others: Vec<_> = ids.filter(|id| *id != own).collect();
+        assert_eq!(forced.removed, others, "{}", fixture.name);
+        append(&mut replica, forced.writes);
+
+        let mut cluster = run_alone(&disk, own, open(&disk).unwrap().0);
+        assert_eq!(cluster.read(own.0, "key").as_deref(), Some("value"));
+        let stored = contents(&mut disk);
+        let members = stored.members.iter().map(|member| member.id.0);
+        assert_eq!(members.collect::<Vec<_>>(), stored.conf_state.voters);
+        assert!(stored.storage_version.is_some(), "{}", fixture.name);
+    }
+}
+
+#[test]
+fn recover_sees_the_members_that_etcd_listed() {
+    for fixture in ALL {
+        let lease = lease::Config::default();
+        let survivor = Survivor::read(fixture.disk(), options(), lease, 1, |_, _| true).unwrap();
+        let members = &survivor.holding().members;
+        assert_eq!(*members, fixture.members(), "{}", fixture.name);
+    }
+}
+
+#[test]
+fn an_offline_upgrade_writes_the_corrected_membership() {
+    for fixture in [PROMOTED, SNAPSHOTTED, UPGRADED] {
+        let mut disk = fixture.disk();
+        let hash = |disk: &MemoryDisk| {
+            let view = open(disk).unwrap().0.view();
+            view.hash_kv(view.revision()).unwrap().hash
+        };
+        let before = hash(&disk);
+        offline::reconcile_membership(&mut disk, &options()).unwrap();
+        let stored = contents(&mut disk);
+        assert_eq!(stored.conf_state, fixture.conf_state());
+        assert_eq!(stored.members.len(), 3);
+        assert!(stored.members.iter().all(|member| !member.is_learner));
+        assert_eq!(hash(&disk), before);
+        assert_runs_with_etcds_members(&fixture, &disk);
+    }
+}
+
+#[test]
+fn a_snapshot_from_an_etcd_leader_is_reconciled_and_survives_a_restart() {
+    for fixture in [SNAPSHOTTED, fixture!("3.4-snapshotted", "snap.gz")] {
+        // A leader sends its db file with the v2 store of the same index.
+        let (snapshot, mut source) = (fixture.snapshot(), fixture.disk());
+        let (index, term) = (snapshot.metadata.index, snapshot.metadata.term);
+        let conf_state = snapshot.metadata.conf_state.clone();
+        rewrite(&mut source, |contents| {
+            contents.consistent_index = Index(index);
+            contents.members.push(member(99));
+        });
+        let (from, to) = (fixture.id("n1"), fixture.id("n2"));
+        let mut disk = MemoryDisk::default();
+        let lease = lease::Config::default();
+        let mut cluster = run_alone(&disk, to, Recovered::joining(lease));
+        let mut arrival = Arrival::begin(disk.clone(), Index(index), 1).unwrap();
+        let file = source.open(DATABASE).unwrap().read().unwrap();
+        arrival.write(&file).unwrap();
+        let image = replica::read_arrived(&mut disk, arrival.finish().unwrap(), lease).unwrap();
+        let message = raftpb::Message {
+            from: from.0,
+            to: to.0,
+            term,
+            snapshot: Some(snapshot),
+            r#type: raftpb::MessageType::MsgSnap as i32,
+            ..raftpb::Message::default()
+        };
+        let input = Input::SnapshotReceived {
+            from,
+            message,
+            image,
+        };
+        cluster.handle(to.0, input);
+        cluster.flush(to.0);
+        assert_eq!(cluster.discarded, 0, "{}", fixture.name);
+        assert_eq!(cluster.nodes[&to.0].conf_state(), conf_state);
+        let members = cluster.status(to.0).members;
+
+        // This disk cannot create a WAL, so the record goes behind the first entries of another
+        // one.
+        put_file(&mut disk, SEGMENT, &gunzip(RESTORED_3_4.wal));
+        let mut log = wal::recover(disk.clone(), options()).unwrap().wal;
+        let written = &cluster.disks[&to.0];
+        assert_eq!(written.record.as_ref().unwrap().term, Term(term));
+        let write = Write {
+            snapshot: written.record.clone(),
+            hard_state: Some(HardState {
+                term: 9,
+                ..written.hard_state
+            }),
+            ..Write::default()
+        };
+        log.append(&write).unwrap();
+        log.sync().unwrap();
+        let restarted = run_alone(&disk, to, open(&disk).unwrap().0);
+        assert_eq!(restarted.status(to.0).members, members);
+    }
+}
+
+/// A log of conf changes that follow the bootstrap of member 1.
+fn log_of(changes: &[ConfChange], commit: u64) -> LogContents {
+    let first = quorate_core::member::bootstrap_change(&member(1));
+    let entries = (1..).zip([&first].into_iter().chain(changes));
+    let entries = entries.map(|(index, change)| Entry::conf_change(1, index, change));
+    LogContents {
+        hard_state: HardState {
+            term: 1,
+            vote: 0,
+            commit,
+        },
+        entries: entries.collect(),
+        ..LogContents::default()
+    }
+}
+
+fn learner(id: u64) -> MemberRecord {
+    MemberRecord {
+        is_learner: true,
+        ..member(id)
+    }
+}
+
+fn add_learner(id: u64) -> ConfChange {
+    let kind = ConfChangeType::ConfChangeAddLearnerNode;
+    ConfChange::new(0, kind, id, learner(id).to_json().into())
+}
+
+fn promote(id: u64) -> ConfChange {
+    let context = format!(r#"{{"id":{id},"isPromote":true}}"#);
+    ConfChange::new(0, ConfChangeType::ConfChangeAddNode, id, context.into())
+}
+
+/// Recovers from `log` and a `db` file of etcd 3.4 at `index`.
+fn recover(members: Vec<MemberRecord>, index: u64, log: LogContents) -> Result<Recovered, String> {
+    let contents = Contents {
+        consistent_index: Index(index),
+        members,
+        ..Contents::default()
+    };
+    let file = MemoryDisk::default().create(DATABASE, 0).unwrap();
+    let (file, _) = checkpoint::write_image(file, &contents, std::iter::empty()).unwrap();
+    Recovered::from_disk(file.content().ok(), log, lease::Config::default())
+        .map_err(|error| error.to_string())
+}
+
+#[test]
+fn a_second_learner_is_a_member_only_if_etcd_accepted_it() {
+    let log = || log_of(&[add_learner(2), add_learner(3)], 3);
+    for bucket in [
+        vec![member(1), learner(2)],
+        vec![member(1), learner(2), learner(3)],
+    ] {
+        assert_eq!(recover(bucket.clone(), 3, log()).unwrap().members(), bucket);
+    }
+}
+
+#[test]
+fn a_promotion_that_etcd_rejected_after_a_member_update_stays_rejected() {
+    let kind = ConfChangeType::ConfChangeUpdateNode;
+    let update = ConfChange::new(0, kind, 2, member(2).to_json().into());
+    let log = log_of(&[add_learner(2), update, promote(2)], 4);
+    let recovered = recover(vec![member(1), member(2)], 4, log).unwrap();
+    assert_eq!(recovered.members(), [member(1), learner(2)]);
+}
+
+#[test]
+fn conf_changes_between_the_commit_index_and_the_consistent_index_apply_once_committed() {
+    let log = log_of(&[add_learner(2)], 1);
+    let recovered = recover(vec![member(1), learner(2)], 2, log).unwrap();
+    assert_eq!(recovered.members(), [member(1)]);
+    let cluster = run_alone(&MemoryDisk::default(), MemberId(1), recovered);
+    let conf_state = cluster.nodes[&1].conf_state();
+    assert_eq!(conf_state, ConfState::simple(vec![1], vec![2]));
+}
+
+#[test]
+fn a_wal_that_ends_before_other_voters_joined_does_not_make_a_sole_voter() {
+    let error = recover(vec![member(1), member(2)], 9, log_of(&[], 1)).unwrap_err();
+    assert!(error.contains("cannot determine the membership"), "{error}");
+}
+
+#[test]
+fn a_sole_voter_whose_db_file_is_ahead_of_its_wal_applies_new_writes() {
+    let mut recovered = recover(vec![member(1)], 50, log_of(&[], 1)).unwrap();
+    let writes = recovered.close_log_gap(MemberId(1), 1);
+    assert_eq!(writes[0].snapshot.as_ref().unwrap().index, Index(50));
+    let mut cluster = run_alone(&MemoryDisk::default(), MemberId(1), recovered);
+    let ticket = cluster.put(1, "key", "new");
+    cluster.answer(ticket).unwrap();
+    assert_eq!(cluster.read(1, "key").as_deref(), Some("new"));
+}
+
+#[test]
+fn in_a_cluster_of_version_3_4_a_member_publishes_itself_with_a_v2_request() {
+    let (disk, own) = (PROMOTED_3_4.disk(), PROMOTED_3_4.id("n1"));
+    let (mut recovered, _) = open(&disk).unwrap();
+    recovered.force_new_cluster(own, 1).unwrap();
+    let cluster = run_alone(&disk, own, recovered);
+    let status = cluster.status(own.0);
+    assert!(status.is_published);
+    assert_eq!(status.members[0].name, format!("m{}", own.0));
+    for entry in cluster.disks[&own.0].entries.values() {
+        let request = quorate_core::apply::entry::read(entry.payload()).unwrap();
+        assert!(request.is_none_or(|request| request.cluster_member_attr_set.is_none()));
+    }
+}
