@@ -25,6 +25,8 @@ use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures_util::future::join_all;
+use quorate_core::apply::Reconciliation;
+use quorate_core::boundary::Write;
 use quorate_core::checkpoint::MemberRecord;
 use quorate_core::disk::{Disk, DiskError};
 use quorate_core::lease;
@@ -47,6 +49,9 @@ use crate::vitals::{Phase, Start};
 
 /// How long running members may take to list the members that they know; etcd's patience.
 const KNOWN_PATIENCE: Duration = Duration::from_secs(1);
+
+/// Enough top-level v2 keys to recognize their owner, without flooding the log.
+const V2_KEYS_LOGGED: usize = 20;
 
 /// The start of a member's life in this process.
 pub(crate) struct Beginning<D: Disk> {
@@ -217,8 +222,16 @@ fn restart<D: Disk>(
         Some(ahead) => found.recover_after(ahead)?,
         None => found.recover(lease_config(config))?,
     };
+    if let Some(reconciliation) = recovered.reconciliation() {
+        log_reconciliation(reconciliation);
+    }
     if config.force_new_cluster {
         force_new_cluster(config, &mut recovered, &mut replica)?;
+    }
+    let writes = recovered.close_log_gap(replica.metadata().member, config.max_learners);
+    if !writes.is_empty() {
+        append_durably(&mut replica, writes)?;
+        warn!("member/snap/db is ahead of the WAL; the Raft log now continues from that file");
     }
     Ok(Beginning {
         recovered,
@@ -235,11 +248,36 @@ fn force_new_cluster<D: Disk>(
 ) -> Result<(), BootstrapError> {
     let own = replica.metadata();
     let mut forced = recovered.force_new_cluster(own.member, config.max_learners)?;
-    let writes = std::mem::take(&mut forced.writes);
-    replica.append(&mut writes.into_iter().map(Work::Append).collect())?;
-    replica.finish(&mut Vec::new())?;
+    append_durably(replica, std::mem::take(&mut forced.writes))?;
     lines::forcing_new_cluster(own, &forced);
     Ok(())
+}
+
+fn append_durably<D: Disk>(
+    replica: &mut Replica<D>,
+    writes: Vec<Write>,
+) -> Result<(), BootstrapError> {
+    replica.append(&mut writes.into_iter().map(Work::Append).collect())?;
+    replica.finish(&mut Vec::new())?;
+    Ok(())
+}
+
+/// Logs how the data that etcd wrote differ from what this member runs with.
+pub(crate) fn log_reconciliation(reconciliation: &Reconciliation) {
+    for correction in &reconciliation.corrections {
+        warn!(
+            correction = correction.to_string(),
+            "corrected the membership that etcd stored"
+        );
+    }
+    let keys = &reconciliation.dropped_v2_keys;
+    if !keys.is_empty() {
+        warn!(
+            count = keys.len(),
+            keys = keys[..keys.len().min(V2_KEYS_LOGGED)].join(","),
+            "keys of the v2 API are not migrated; copy them from a backup if they are still needed"
+        );
+    }
 }
 
 async fn found<D: Disk + Clone>(

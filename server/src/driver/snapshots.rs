@@ -235,10 +235,16 @@ impl<D: SharedDisk> Store<D> {
         work.installing.add(1);
         let read = replica::read_arrived(&mut self.disk, arrived, self.lease);
         work.installing.add(-1);
+        let mut image = read.map_err(|error| error.to_string())?;
+        match image.reconcile(&message) {
+            Ok(Some(reconciliation)) => crate::bootstrap::log_reconciliation(&reconciliation),
+            Ok(None) => {}
+            Err(error) => tracing::warn!(error = error.to_string(), "rejected a snapshot"),
+        }
         self.inbox.push(Input::SnapshotReceived {
             from: MemberId(message.from),
             message,
-            image: read.map_err(|error| error.to_string())?,
+            image,
         });
         Ok(())
     }
