@@ -4,7 +4,7 @@
 
 use quorate_core::apply::entry;
 use quorate_core::disk::Disk as _;
-use quorate_core::offline::{self, Form};
+use quorate_core::offline::{self, Form, OfflineError};
 use quorate_core::wal;
 use quorate_etcd_cli::cobra::{Arguments, Flag, Kind};
 use quorate_proto::raftpb::EntryType;
@@ -48,6 +48,17 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         );
         return Ok(());
     }
+    // From 3.6 on the members bucket is the source of truth, so it must be right before the
+    // upgrade.
+    if current < target && plan(current, target, None).is_ok() {
+        match reconcile_membership(&mut disk) {
+            Err(error) if arguments.is_set("force") => {
+                let fields = [("error", log::text(error.to_string()))];
+                log::line("warn", "the membership is not verified", &fields);
+            }
+            result => result.map_err(Failure::general)?,
+        }
+    }
     let log_needs = newest_in_log(&disk)?;
     let plan = plan(current, target, log_needs);
     match plan {
@@ -67,6 +78,20 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     offline::set_storage_version(&mut disk, stored).map_err(Failure::general)?;
     let version = [("new-storage-version", log::text(&text))];
     log::line("info", "updated storage version", &version);
+    Ok(())
+}
+
+fn reconcile_membership(disk: &mut quorate_server::disk::MmapDisk) -> Result<(), OfflineError> {
+    let report = offline::reconcile_membership(disk, &wal::Options::default())?;
+    let report = report.unwrap_or_default();
+    for correction in &report.corrections {
+        let fields = [("correction", log::text(correction.to_string()))];
+        log::line("warn", "corrected the membership that etcd stored", &fields);
+    }
+    if !report.dropped_v2_keys.is_empty() {
+        let fields = [("keys", log::text(report.dropped_v2_keys.join(",")))];
+        log::line("warn", "keys of the v2 API are not migrated", &fields);
+    }
     Ok(())
 }
 
@@ -160,8 +185,8 @@ fn newest_in_log(disk: &quorate_server::disk::MmapDisk) -> Result<Option<Version
             continue;
         }
         let content = entry.data.clone().unwrap_or_default();
-        let request = entry::read(content)
-            .map_err(|error| Failure::general(format!("failed to read wal: {error}")))?;
+        // An entry that is not a v3 request is a v2 request, which needs no newer version.
+        let request = entry::read(content).ok().flatten();
         let test = request.and_then(|request| request.downgrade_version_test);
         let needed = test.and_then(|test| {
             let mut parts = test.ver.split('.').map(|part| part.parse().ok());
@@ -224,6 +249,12 @@ mod tests {
     #[test]
     fn a_member_name_that_an_old_etcd_wrote_needs_no_version() {
         let request = b"\x08\x4d\x12\x03PUT\x1a\x17/0/members/1/attributes";
+        assert_eq!(needed_for(request.to_vec(), false), None);
+    }
+
+    #[test]
+    fn a_v2_write_needs_no_version() {
+        let request = b"\x08\x4d\x12\x03PUT\x1a\x06/1/foo";
         assert_eq!(needed_for(request.to_vec(), false), None);
     }
 
