@@ -2,6 +2,8 @@
 //!
 //! Flags are known from the last one alone, which has the command line. Variables and configuration files stay unseen.
 
+use std::collections::BTreeMap;
+
 use quorate_net::client::Client;
 use quorate_proto::etcdserverpb as pb;
 use serde::Deserialize;
@@ -24,6 +26,25 @@ pub(super) struct Facts {
     pub(super) keys: Option<u64>,
     /// Program and arguments, if the member shows them.
     pub(super) command_line: Option<Vec<String>>,
+    /// The member's own view of the membership: each id, and whether it is a learner.
+    pub(super) membership: Option<BTreeMap<u64, bool>>,
+    /// The revision of its auth store.
+    pub(super) auth_revision: Option<u64>,
+    /// The top-level keys and directories of its v2 store; `None` if it does not serve the v2 API.
+    pub(super) v2_keys: Option<Vec<String>>,
+}
+
+#[derive(Debug, Deserialize)]
+struct V2Response {
+    node: V2Node,
+}
+
+#[derive(Debug, Deserialize)]
+struct V2Node {
+    #[serde(default)]
+    key: String,
+    #[serde(default)]
+    nodes: Vec<V2Node>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -39,13 +60,24 @@ struct Variables {
 impl Facts {
     /// Reads the other pages of a member that has answered.
     pub(super) async fn ask(client: &Client, answers: &Answers) -> Self {
-        let (versions, variables) =
-            tokio::join!(client.page("/version"), client.page("/debug/vars"));
-        Self::read(
-            answers,
-            &versions.unwrap_or_default(),
-            &variables.unwrap_or_default(),
-        )
+        let (versions, variables, v2_root, list) = tokio::join!(
+            client.page("/version"),
+            client.page("/debug/vars"),
+            client.page("/v2/keys/"),
+            client.member_list(false),
+        );
+        let role = |member: &pb::Member| (member.id, member.is_learner);
+        Self {
+            membership: list
+                .ok()
+                .map(|list| list.members.iter().map(role).collect()),
+            v2_keys: v2_root.ok().as_deref().and_then(v2_keys),
+            ..Self::read(
+                answers,
+                &versions.unwrap_or_default(),
+                &variables.unwrap_or_default(),
+            )
+        }
     }
 
     /// A page that is not what it should be is one that is not there.
@@ -68,6 +100,9 @@ impl Facts {
             quota_bytes: number("etcd_server_quota_backend_bytes").unwrap_or(0.0) as i64,
             keys: number("etcd_debugging_mvcc_keys_total").map(|keys| keys as u64),
             command_line: variables.map(|variables| variables.cmdline),
+            membership: None,
+            auth_revision: number("etcd_debugging_auth_revision").map(|revision| revision as u64),
+            v2_keys: None,
         }
     }
 
@@ -75,6 +110,12 @@ impl Facts {
     pub(super) fn version(&self) -> Option<(u64, u64)> {
         major_minor(&self.status.version)
     }
+}
+
+/// The keys in a response of the v2 API; `None` for anything else.
+pub(super) fn v2_keys(body: &str) -> Option<Vec<String>> {
+    let V2Response { node } = serde_json::from_str(body).ok()?;
+    Some(node.nodes.into_iter().map(|node| node.key).collect())
 }
 
 /// `3.7.4` is (3, 7).

@@ -10,6 +10,7 @@
 mod facts;
 mod flags;
 mod obstacles;
+mod outcome;
 mod plan;
 mod text;
 
@@ -49,6 +50,8 @@ struct Report {
     auth: Option<bool>,
     members: Vec<Shown>,
     obstacles: Vec<Obstacle>,
+    /// Predictions for the data of etcd 3.5 and older.
+    outcome: Vec<String>,
     there: Vec<Step>,
     back: Vec<Step>,
 }
@@ -126,6 +129,7 @@ impl Report {
             auth,
             members: members.iter().map(Seen::show).collect(),
             obstacles,
+            outcome: outcome::predict(members),
             there: planner.there(),
             back: planner.back(),
         }

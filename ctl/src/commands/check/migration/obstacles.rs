@@ -1,6 +1,6 @@
 //! What is in the way of a move, and what is good to know before it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_etcd_cli::table::size;
 use serde::Serialize;
@@ -80,6 +80,12 @@ fn of_member(member: &Seen, notes: &mut Notes) {
             true,
             format!("etcd {version} is too new"),
             "downgrade the cluster to 3.7: downgrade enable 3.7, then start etcd 3.7 in the place of each member",
+        ),
+        Some((3, 4)) => notes.add(
+            member,
+            true,
+            format!("etcd {version} is too old"),
+            "upgrade to etcd 3.5 first, or stop all members and then start quorate on each data directory",
         ),
         _ => notes.add(
             member,
@@ -177,6 +183,23 @@ fn of_cluster(members: &[Seen], notes: &mut Notes) {
             true,
             format!("a downgrade to {target} is under way"),
             "end it, or: downgrade cancel",
+        );
+    }
+    let views: BTreeSet<_> = known().filter_map(|it| it.membership.as_ref()).collect();
+    if views.len() > 1 {
+        notes.add_for_all(
+            true,
+            "the members disagree about the membership",
+            "wait until a membership change has completed; otherwise compare member list --consistency s \
+             on each endpoint, and replace the member that differs",
+        );
+    }
+    let auth_revisions: BTreeSet<_> = known().filter_map(|it| it.auth_revision).collect();
+    if auth_revisions.len() > 1 {
+        notes.add_for_all(
+            false,
+            "the members have different auth revisions, so with auth on they may reject different writes",
+            "replace the members whose etcd_debugging_auth_revision differs from the leader's",
         );
     }
     let voters = members.iter().filter(|member| !member.is_learner()).count();

@@ -229,3 +229,40 @@ fn members_that_have_moved_stay() {
         "etcd --name m2 --data-dir=/var/lib/etcd"
     );
 }
+
+#[test]
+fn the_membership_and_the_fate_of_v2_keys_are_predicted() {
+    let mut members = cluster("3.5.16");
+    members[2].answer.as_mut().unwrap().status.is_learner = true;
+    let text = text::of(&Report::new(&members, None, &[]));
+    assert!(text.contains("voters: m1, m2; learners: m3."), "{text}");
+    assert!(text.contains("Any v2 keys will be dropped"), "{text}");
+    for (body, expected) in [
+        (
+            r#"{"action":"get","node":{"dir":true,"nodes":[{"key":"/flannel","dir":true}]}}"#,
+            "will be dropped: /flannel.",
+        ),
+        (r#"{"action":"get","node":{"dir":true}}"#, "No v2 keys"),
+        ("404 page not found", "cannot be listed"),
+    ] {
+        members[0].answer.as_mut().unwrap().v2_keys = facts::v2_keys(body);
+        let text = text::of(&Report::new(&members, None, &[]));
+        assert!(text.contains(expected), "{text}");
+    }
+}
+
+#[test]
+fn members_that_disagree_about_replicated_state_are_reported() {
+    let mut members = cluster("3.5.16");
+    for member in &mut members {
+        let facts = member.answer.as_mut().unwrap();
+        facts.membership = Some([(1, false), (2, false), (3, member.id == 2)].into());
+        facts.auth_revision = Some(member.id);
+    }
+    blocked(
+        &members,
+        expect![": the members disagree about the membership"],
+    );
+    let text = text::of(&Report::new(&members, None, &[]));
+    assert!(text.contains("different auth revisions"), "{text}");
+}

@@ -29,6 +29,13 @@ pub(super) fn of(report: &Report) -> String {
             text += &format!("  {members}{what}\n    remedy: {}\n", obstacle.remedy);
         }
     }
+    if !report.outcome.is_empty() {
+        text += "\nExpected outcome:\n";
+    }
+    for prediction in &report.outcome {
+        // Member names and v2 keys come from the cluster.
+        text += &format!("  {}\n", prediction.replace(char::is_control, "?"));
+    }
     let when = if report.ready {
         ""
     } else {

@@ -1,0 +1,64 @@
+//! Predicts what Quorate does with the data of etcd 3.5 and older.
+//!
+//! These versions serve their member list from the v2 store and the WAL, not from the `members`
+//! bucket. Quorate rebuilds the membership from the same sources, so the list that they serve is
+//! the prediction.
+
+use std::collections::BTreeSet;
+
+use super::Seen;
+use super::facts::Facts;
+
+/// Enough top-level v2 keys to recognize their owner.
+const V2_KEYS_SHOWN: usize = 20;
+
+/// One sentence per prediction; none if no member runs etcd 3.5 or older.
+pub(super) fn predict(members: &[Seen]) -> Vec<String> {
+    let known = members.iter().filter_map(|it| it.answer.as_ref().ok());
+    let old: Vec<_> = known
+        .filter(|facts| facts.version().is_some_and(|version| version <= (3, 5)))
+        .collect();
+    if old.is_empty() {
+        return Vec::new();
+    }
+    vec![
+        membership(members),
+        "etcd's members bucket may list promoted learners as learners (3.5.1 to 3.5.19), removed \
+         members, or old URLs. Quorate corrects it from the Raft configuration and logs each \
+         correction. Keep member/snap/*.snap: without them a start may be refused."
+            .to_owned(),
+        v2_keys(&old),
+    ]
+}
+
+fn membership(members: &[Seen]) -> String {
+    let names = |is_learner: bool| {
+        let members = members.iter().filter(|it| it.is_learner() == is_learner);
+        let names: Vec<_> = members.map(Seen::title).collect();
+        match names.is_empty() {
+            true => "none".to_owned(),
+            false => names.join(", "),
+        }
+    };
+    let (voters, learners) = (names(false), names(true));
+    format!("Quorate will start with these voters: {voters}; learners: {learners}.")
+}
+
+fn v2_keys(old: &[&Facts]) -> String {
+    let mut lists = old.iter().filter_map(|it| it.v2_keys.as_ref()).peekable();
+    if lists.peek().is_none() {
+        return "Any v2 keys will be dropped. They cannot be listed while the v2 API is off; to check \
+                a stopped member, run etcd's `etcdutl check v2store --data-dir DIR`."
+            .to_owned();
+    }
+    let keys: BTreeSet<_> = lists.flatten().map(String::as_str).collect();
+    if keys.is_empty() {
+        return "No v2 keys will be dropped: there are none.".to_owned();
+    }
+    let shown: Vec<_> = keys.iter().copied().take(V2_KEYS_SHOWN).collect();
+    format!(
+        "The v2 keys under {} top-level name(s) will be dropped: {}. Copy them to the v3 API first.",
+        keys.len(),
+        shown.join(", ")
+    )
+}
