@@ -80,6 +80,8 @@ mod client;
 mod faults;
 mod member;
 mod members;
+#[cfg(test)]
+mod migration;
 mod report;
 mod shrink;
 mod snapshots;

@@ -1,0 +1,137 @@
+//! Migration tests: a simulated cluster restarts on a `db` file with the errors of etcd 3.4 and
+//! 3.5.
+
+use std::time::Duration;
+
+use quorate_core::checkpoint::{self, Contents, DATABASE, DIRECTORY, MemberRecord};
+use quorate_core::disk::{Disk as _, DiskFile as _};
+use quorate_core::types::{MemberId, Term};
+use quorate_proto::raftpb::ConfState;
+
+use super::{Cluster, Options};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// A cluster that grew from one member to three through learners, as kubeadm grows it.
+fn grown_by_learners(seed: u64) -> Cluster {
+    let options = Options {
+        members: 1,
+        ..Options::default()
+    };
+    let mut cluster = Cluster::new(seed, options);
+    for _ in 0..2 {
+        let member = cluster.add_machine();
+        // An addition is rejected until all links have been up for five seconds.
+        cluster.run_for(10 * SECOND);
+        let client = cluster.client();
+        let added = cluster.block_on(async move { client.add_member(member, true).await });
+        added.expect("a healthy cluster");
+        cluster.restart(member);
+        cluster.run_for(5 * SECOND);
+        let client = cluster.client();
+        cluster.block_on(async move {
+            while client.promote_member(member).await.is_err() {
+                assert!(client.now() < 600 * SECOND, "the learner is never promoted");
+            }
+        });
+    }
+    // Enough for a checkpoint.
+    write(&mut cluster, 30);
+    cluster.run_for(SECOND);
+    cluster
+}
+
+fn write(cluster: &mut Cluster, count: usize) {
+    let client = cluster.client();
+    cluster.block_on(async move {
+        for key in 0..count {
+            while client.put(key.to_string(), vec![7; 4000]).await.is_err() {}
+        }
+    });
+}
+
+/// Rewrites the first member's checkpoint as an old etcd would have left it.
+fn rewrite(cluster: &Cluster, change: fn(&mut Contents, MemberId)) {
+    let state = cluster.state.borrow();
+    let mut disk = state.members[0].disk.clone();
+    let file = disk.read_file(DATABASE).expect("a checkpoint");
+    let checkpoint::Loaded { mut contents, rows } = checkpoint::load(file).unwrap();
+    let rows: Vec<_> = rows.map(Result::unwrap).collect();
+    contents.storage_version = None;
+    change(&mut contents, state.members[0].id);
+    let file = disk.create(DATABASE, 0).unwrap();
+    let (mut file, _) = checkpoint::write_image(file, &contents, rows.into_iter()).unwrap();
+    file.sync().unwrap();
+    disk.sync_directory(DIRECTORY).unwrap();
+}
+
+fn leaders(cluster: &Cluster) -> Vec<usize> {
+    let state = cluster.state.borrow();
+    (0..3).filter(|&it| state.members[it].leads()).collect()
+}
+
+fn membership_is_repaired(change: fn(&mut Contents, MemberId)) {
+    for seed in 0..4 {
+        let mut cluster = grown_by_learners(seed);
+        cluster.crash(0);
+        rewrite(&cluster, change);
+        cluster.partition(&[0]);
+        cluster.restart(0);
+        cluster.run_for(20 * SECOND);
+        let isolated = leaders(&cluster);
+        assert!(
+            matches!(isolated[..], [1 | 2]),
+            "seed {seed}: {isolated:?} lead"
+        );
+
+        // Power losses hit before, during and after the checkpoint that replaces the file.
+        cluster.heal();
+        for round in 1..8 {
+            cluster.run_for(round * SECOND / 25);
+            cluster.lose_power(0);
+            cluster.restart(0);
+        }
+        write(&mut cluster, 3);
+        cluster.run_for(5 * SECOND);
+        assert_eq!(leaders(&cluster).len(), 1, "seed {seed}");
+        assert_eq!(cluster.content(0), cluster.content(1), "seed {seed}");
+        let state = cluster.state.borrow();
+        let node = |member: usize| &state.members[member].process.as_ref().unwrap().node;
+        assert_eq!(node(0).status().members, node(1).status().members);
+        let file = state.members[0].disk.read_file(DATABASE).unwrap();
+        let stored = checkpoint::load(file).unwrap().contents;
+        assert_eq!(stored.conf_state, node(1).conf_state(), "seed {seed}");
+        assert_eq!(stored.members.len(), 3, "seed {seed}");
+        assert!(stored.members.iter().all(|member| !member.is_learner));
+    }
+}
+
+#[test]
+fn unpersisted_promotions_do_not_elect_a_second_leader() {
+    membership_is_repaired(|contents, own| {
+        for member in &mut contents.members {
+            member.is_learner = member.id != own;
+        }
+    });
+}
+
+#[test]
+fn members_missing_from_the_bucket_of_etcd_3_4_do_not_elect_a_second_leader() {
+    membership_is_repaired(|contents, own| {
+        contents.members.retain(|member| member.id == own);
+        (contents.conf_state, contents.term) = (ConfState::default(), Term(0));
+    });
+}
+
+#[test]
+fn the_members_of_the_cluster_before_a_restore_do_not_return() {
+    membership_is_repaired(|contents, own| {
+        contents.members.push(MemberRecord {
+            id: MemberId(1),
+            peer_urls: vec!["http://10.0.0.1:2380".to_owned()],
+            ..MemberRecord::default()
+        });
+        contents.members_removed.push(own);
+        contents.conf_state = ConfState::simple(vec![1], Vec::new());
+    });
+}
