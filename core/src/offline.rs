@@ -28,7 +28,7 @@ use crate::apply::{self, ApplyError, Reconciliation, RecoverError};
 use crate::boundary::{SnapshotRecord, Write};
 use crate::checkpoint::bolt::{Bucket, Image, Item, Writer};
 use crate::checkpoint::{self, Contents, DATABASE, DIRECTORY, ImageError, Loaded, MemberRecord};
-use crate::disk::{Disk, DiskError, DiskFile};
+use crate::disk::{Disk, DiskError, DiskFile, remove_on_error};
 use crate::member::bootstrap_change;
 use crate::mvcc::{self, Row};
 use crate::replica::{self, OpenError};
@@ -426,10 +426,8 @@ fn rewrite<D: Disk>(
     let mut meta = meta(&image)?;
     change_meta(&mut meta);
     let next = format!("{DATABASE}.tmp");
-    let file = disk.create(&next, 0)?;
-    let after = copy_buckets(&image, &meta, file).inspect_err(|_| {
-        // A partial copy would keep a full disk full. The first error is the one to report.
-        let _ = disk.remove(&next);
+    let after = remove_on_error(disk, &next, |disk| {
+        copy_buckets(&image, &meta, disk.create(&next, 0)?)
     })?;
     drop(old);
     disk.rename(&next, DATABASE)?;

@@ -124,7 +124,10 @@ impl Node {
         let is_wanted =
             !self.checkpoints.waiting.is_empty() || self.consensus.wants_checkpoint() || is_lowered;
         let stale_since = *self.checkpoints.stale_since.get_or_insert(self.now);
-        let size_estimate = self.checkpoints.data_bytes + self.checkpoints.bytes_since;
+        let size_estimate = self
+            .checkpoints
+            .data_bytes
+            .saturating_add(self.checkpoints.bytes_since);
         let is_old = self.now >= stale_since.after(age_max(size_estimate));
         if self.checkpoints.bytes_since < bytes_due && !is_wanted && !is_old {
             return;

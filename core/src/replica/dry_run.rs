@@ -4,16 +4,46 @@ use bytes::Bytes;
 
 use crate::disk::{Content, Disk, DiskError, DiskFile};
 
-pub(super) struct DryRun<D>(pub(super) D);
+/// The reading half of a [`Disk`].
+pub trait ReadDisk {
+    /// The sorted names in `directory`.
+    fn names(&self, directory: &str) -> Result<Vec<String>, DiskError>;
 
-/// `None` stands for a file that was created, and so does not exist.
-pub(super) struct DryRunFile<F>(Option<F>);
+    /// The content of a file.
+    fn read(&mut self, path: &str) -> Result<Content, DiskError>;
+}
 
-impl<D: Disk> Disk for DryRun<D> {
-    type File = DryRunFile<D::File>;
+impl<D: Disk> ReadDisk for D {
+    fn names(&self, directory: &str) -> Result<Vec<String>, DiskError> {
+        self.list(directory)
+    }
+
+    fn read(&mut self, path: &str) -> Result<Content, DiskError> {
+        self.open(path)?.content()
+    }
+}
+
+/// Discards all changes, such as the repair of a torn WAL tail. WAL recovery reads only the part of
+/// a segment that it found intact, so it never misses them.
+#[derive(Debug)]
+pub struct DryRun<D>(D);
+
+/// A file of a [`DryRun`]. One that was created stays empty.
+#[derive(Debug)]
+pub struct DryRunFile(Content);
+
+impl<D> DryRun<D> {
+    /// Reads from `disk`.
+    pub fn new(disk: D) -> Self {
+        Self(disk)
+    }
+}
+
+impl<D: ReadDisk> Disk for DryRun<D> {
+    type File = DryRunFile;
 
     fn list(&self, directory: &str) -> Result<Vec<String>, DiskError> {
-        self.0.list(directory)
+        self.0.names(directory)
     }
 
     fn make_directory(&mut self, _: &str) -> Result<(), DiskError> {
@@ -21,11 +51,11 @@ impl<D: Disk> Disk for DryRun<D> {
     }
 
     fn create(&mut self, _: &str, _: u64) -> Result<Self::File, DiskError> {
-        Ok(DryRunFile(None))
+        Ok(DryRunFile(Bytes::new().into()))
     }
 
     fn open(&mut self, path: &str) -> Result<Self::File, DiskError> {
-        Ok(DryRunFile(Some(self.0.open(path)?)))
+        self.0.read(path).map(DryRunFile)
     }
 
     fn rename(&mut self, _: &str, _: &str) -> Result<(), DiskError> {
@@ -41,17 +71,17 @@ impl<D: Disk> Disk for DryRun<D> {
     }
 }
 
-impl<F: DiskFile> DiskFile for DryRunFile<F> {
+impl DiskFile for DryRunFile {
     fn length(&self) -> u64 {
-        self.0.as_ref().map_or(0, F::length)
+        self.0.bytes().len() as u64
     }
 
     fn read(&self) -> Result<Bytes, DiskError> {
-        self.0.as_ref().map_or(Ok(Bytes::new()), F::read)
+        Ok(self.0.bytes().clone())
     }
 
     fn content(&self) -> Result<Content, DiskError> {
-        self.0.as_ref().map_or(Ok(Bytes::new().into()), F::content)
+        Ok(self.0.clone())
     }
 
     fn write_at(&mut self, _: u64, _: &[u8]) -> Result<(), DiskError> {

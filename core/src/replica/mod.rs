@@ -29,6 +29,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_proto::raftpb::Entry;
 
+pub use dry_run::{DryRun, DryRunFile, ReadDisk};
 pub use images::{image_to_send, read_arrived, write_checkpoint};
 pub use lender::Lender;
 pub use open::{Found, OpenError, Opened, ReadAhead, Vacant, open, prepare, read_ahead};

@@ -39,7 +39,7 @@ pub(crate) fn preflight<D: Disk + Clone>(
     if (is_trusted && checkpoint::is_settled(disk)?) || !wal::exists(disk, options)? {
         return Ok(None);
     }
-    let recovered = wal::recover(DryRun(disk.clone()), options.clone())?;
+    let recovered = wal::recover(DryRun::new(disk.clone()), options.clone())?;
     let record = recovered.snapshots.last();
     let record = record.expect("recovery finds a snapshot record or fails");
     let log = LogContents {

@@ -8,9 +8,10 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use quorate_core::disk::{Content, Disk, DiskError, DiskErrorKind, DiskFile};
+use quorate_core::disk::{Content, DiskError, DiskErrorKind};
 use quorate_core::lease;
 use quorate_core::offline::Replay;
+use quorate_core::replica::{DryRun, ReadDisk};
 use quorate_core::types::{Index, Term};
 use quorate_core::wal;
 use quorate_server::disk::Mapped;
@@ -56,7 +57,7 @@ pub(crate) fn replay(
             .to_owned(),
         ..wal::Options::default()
     };
-    let mut found = wal::recover(ReadOnly, options)?;
+    let mut found = wal::recover(DryRun::new(Segments), options)?;
     let at_checkpoint = found.wal.read_entries(index, index, u64::MAX)?;
     let mut terms = at_checkpoint.iter().map(|entry| Term(entry.term));
     // etcd 3.4 does not record the term in its database.
@@ -90,17 +91,11 @@ pub(crate) fn replay(
     }))
 }
 
-/// A disk that reads files and discards all changes, such as the repair of a torn WAL tail. WAL
-/// recovery reads only the part of a segment that it found intact, so it never misses them.
-struct ReadOnly;
+/// Opens WAL segments for reading only, and takes no lock.
+struct Segments;
 
-/// A file of [`ReadOnly`].
-struct ReadOnlyFile(Bytes);
-
-impl Disk for ReadOnly {
-    type File = ReadOnlyFile;
-
-    fn list(&self, directory: &str) -> Result<Vec<String>, DiskError> {
+impl ReadDisk for Segments {
+    fn names(&self, directory: &str) -> Result<Vec<String>, DiskError> {
         let segments = files::segments(Path::new(directory));
         let segments = segments.map_err(|error| failed("list", directory, &error))?;
         let names = segments
@@ -109,56 +104,10 @@ impl Disk for ReadOnly {
         Ok(names.map(str::to_owned).collect())
     }
 
-    fn open(&mut self, path: &str) -> Result<ReadOnlyFile, DiskError> {
+    fn read(&mut self, path: &str) -> Result<Content, DiskError> {
         let mapped = File::open(path).and_then(|file| Mapped::new(&file));
         let mapped = mapped.map_err(|error| failed("open", path, &error))?;
-        Ok(ReadOnlyFile(mapped.bytes()))
-    }
-
-    fn create(&mut self, _: &str, _: u64) -> Result<ReadOnlyFile, DiskError> {
-        Ok(ReadOnlyFile(Bytes::new()))
-    }
-
-    fn make_directory(&mut self, _: &str) -> Result<(), DiskError> {
-        Ok(())
-    }
-
-    fn rename(&mut self, _: &str, _: &str) -> Result<(), DiskError> {
-        Ok(())
-    }
-
-    fn remove(&mut self, _: &str) -> Result<(), DiskError> {
-        Ok(())
-    }
-
-    fn sync_directory(&mut self, _: &str) -> Result<(), DiskError> {
-        Ok(())
-    }
-}
-
-impl DiskFile for ReadOnlyFile {
-    fn length(&self) -> u64 {
-        self.0.len() as u64
-    }
-
-    fn read(&self) -> Result<Bytes, DiskError> {
-        Ok(self.0.clone())
-    }
-
-    fn content(&self) -> Result<Content, DiskError> {
-        Ok(Content::from(self.0.clone()))
-    }
-
-    fn write_at(&mut self, _: u64, _: &[u8]) -> Result<(), DiskError> {
-        Ok(())
-    }
-
-    fn truncate(&mut self, _: u64) -> Result<(), DiskError> {
-        Ok(())
-    }
-
-    fn sync(&mut self) -> Result<(), DiskError> {
-        Ok(())
+        Ok(Content::from(mapped.bytes()))
     }
 }
 
