@@ -6,6 +6,7 @@
 
 pub mod client;
 pub mod grpc;
+pub mod half_close;
 pub mod http2;
 #[cfg(not(madsim))]
 pub mod page;

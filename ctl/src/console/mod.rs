@@ -31,6 +31,7 @@ use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode, header};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use quorate_net::client::Client;
+use quorate_net::half_close::HalfClose;
 use quorate_net::tls::ServerTls;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -154,9 +155,14 @@ impl Console {
     where
         IO: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
+        let half_close = HalfClose::default();
+        let io = half_close.wrap(io);
         let service = service_fn(|request| {
-            let console = Arc::clone(&self);
-            async move { Ok::<_, Infallible>(console.respond(request).await) }
+            let (console, guard) = (Arc::clone(&self), half_close.guard(&request));
+            async move {
+                let _guard = guard;
+                Ok::<_, Infallible>(console.respond(request).await)
+            }
         });
         let mut server = http1::Builder::new();
         server.timer(TokioTimer::new());
