@@ -8,12 +8,18 @@
 //! Whatever opens a socket, spawns a set of tasks or hands hyper a timer takes it from here, so that the code above
 //! reads the same in both builds. No ordinary build holds anything of madsim.
 
+mod connection_limit;
+#[cfg(not(madsim))]
+mod listen;
 #[cfg(not(madsim))]
 mod silence;
 #[cfg(madsim)]
 pub mod simulated;
 mod socket;
 
+pub use self::connection_limit::{ConnectionLimit, ConnectionPermit};
+#[cfg(not(madsim))]
+pub use self::listen::{ListenOptions, listen};
 #[cfg(not(madsim))]
 pub use self::silence::probe_silent;
 #[cfg(madsim)]

@@ -74,5 +74,9 @@ pub const CONNECTIONS_MAX: usize = 1024;
 /// request after the other. What the way there and back takes, over this, is how long a renewal of many takes.
 pub const RENEWALS_MAX: usize = 64;
 
+/// Other client requests (lease TTL queries, promotions) in flight to the leader. Each takes a file
+/// descriptor on both members, and one client connection can carry thousands of them.
+pub(crate) const FORWARDED_MAX: usize = 16;
+
 /// A lease call to the leader waits this long for the leader to have applied what it committed: etcd's number.
 pub const LEASE_APPLY_TIMEOUT: Duration = Duration::from_secs(1);

@@ -26,7 +26,7 @@ use quorate_core::{LeaseId, MemberId};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::raftpb::Message;
 use tokio::runtime::Handle;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tracing::{info, warn};
 
 use super::client::{CallError, PeerClient};
@@ -35,7 +35,7 @@ use super::endpoint::{Endpoint, HttpClient, http_client};
 use super::identity::Identity;
 use super::json::Versions;
 use super::lane::LaneBody;
-use super::limits::{REMOTES_MAX, RENEWALS_MAX};
+use super::limits::{FORWARDED_MAX, IO_TIMEOUT, REMOTES_MAX, RENEWALS_MAX};
 use super::link::{Link, Remote, Way};
 use super::snapshot::{self, SnapshotClient};
 use super::status::PeerStatus;
@@ -75,6 +75,8 @@ pub struct Transport {
     snapshots: SnapshotClient,
     /// Places for renewals at the leader.
     renewals: Semaphore,
+    /// Permits for other requests to the leader, which must not delay renewals.
+    forwarded: Semaphore,
 }
 
 /// What every task of the transport needs.
@@ -122,6 +124,7 @@ impl Transport {
             peers: Mutex::default(),
             snapshots,
             renewals: Semaphore::new(RENEWALS_MAX),
+            forwarded: Semaphore::new(FORWARDED_MAX),
         }
     }
 
@@ -279,6 +282,7 @@ impl Transport {
         learner: MemberId,
         token: Option<HeaderValue>,
     ) -> Result<Vec<pb::Member>, CallError> {
+        let _permit = self.forwarding_permit().await?;
         self.ask(leader, |client, endpoint| {
             let token = token.clone();
             async move { client.promote(&endpoint, learner, token).await }
@@ -302,10 +306,19 @@ impl Transport {
         id: LeaseId,
         keys: bool,
     ) -> Result<pb::LeaseTimeToLiveResponse, CallError> {
+        let _permit = self.forwarding_permit().await?;
         self.ask(leader, |client, endpoint| async move {
             client.lease_time_to_live(&endpoint, id, keys).await
         })
         .await
+    }
+
+    /// Times out, so that requests queued for an unresponsive leader can move on to its successor.
+    async fn forwarding_permit(&self) -> Result<SemaphorePermit<'_>, CallError> {
+        let permit = tokio::time::timeout(IO_TIMEOUT, self.forwarded.acquire()).await;
+        Ok(permit
+            .map_err(|_| CallError::timed_out())?
+            .expect("the semaphore is never closed"))
     }
 
     /// Asks a member at one endpoint after the other, until one can be reached.

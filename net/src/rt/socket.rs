@@ -156,7 +156,7 @@ impl Listener {
         match self {
             Self::Tcp(listener) => {
                 let (stream, remote) = listener.accept().await?;
-                Ok((Stream::Tcp(stream), Remote::Network(remote)))
+                Ok((Stream::Tcp(stream), Remote::Network(canonical(remote))))
             }
             #[cfg(not(madsim))]
             Self::Unix(listener, _) => {
@@ -165,6 +165,12 @@ impl Listener {
             }
         }
     }
+}
+
+/// Converts an IPv4-mapped address, which a dual-stack socket reports, to plain IPv4.
+pub(super) fn canonical(mut address: net::SocketAddr) -> net::SocketAddr {
+    address.set_ip(address.ip().to_canonical());
+    address
 }
 
 /// Takes a stream away from this thread's runtime, for another one.

@@ -32,9 +32,7 @@ use hyper_util::rt::TokioIo;
 use quorate_core::{LeaseId, MemberId, RequestError, Revision};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::raftpb::Message;
-use tokio::sync::Semaphore;
-use tokio::time::sleep;
-use tracing::{debug, warn};
+use tracing::debug;
 
 use self::answers::{only, text, whole};
 use super::client::PROMOTE_PATH;
@@ -42,12 +40,13 @@ use super::endpoint::Connection;
 use super::identity::X_CLUSTER_ID;
 use super::json::Versions;
 use super::lane::LaneBody;
-use super::limits::{CONNECTIONS_MAX, IO_TIMEOUT, REDIAL_INTERVAL};
+use super::limits::{CONNECTIONS_MAX, IO_TIMEOUT};
 use super::probe;
 use super::security::PeerTls;
 use super::snapshot::IncomingSnapshot;
 use super::transport::Transport;
-use crate::rt::{JoinSet, Listener, Timer};
+use crate::half_close::HalfClose;
+use crate::rt::{ConnectionLimit, JoinSet, Listener, Timer};
 
 /// What the peer port needs to know of the member behind it.
 pub trait LocalNode: Send + Sync + 'static {
@@ -105,12 +104,26 @@ pub type PeerBody = Either<Full<Bytes>, LaneBody>;
 pub struct Service<N> {
     transport: Arc<Transport>,
     node: Arc<N>,
+    connections_max: usize,
 }
 
 impl<N: LocalNode> Service<N> {
     /// The service for this member's links.
     pub fn new(transport: Arc<Transport>, node: Arc<N>) -> Self {
-        Self { transport, node }
+        Self {
+            transport,
+            node,
+            connections_max: CONNECTIONS_MAX,
+        }
+    }
+
+    /// Limits the open connections of each listener. The default is [`CONNECTIONS_MAX`].
+    #[must_use]
+    pub fn with_connections_max(self, connections_max: usize) -> Self {
+        Self {
+            connections_max,
+            ..self
+        }
     }
 
     /// Accepts connections until `stop` is ready; then all connections end.
@@ -140,61 +153,51 @@ impl<N: LocalNode> Service<N> {
     ) {
         let write_timeout = self.transport.wire().write_timeout;
         let mut stop = std::pin::pin!(stop);
-        let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+        let limit = ConnectionLimit::new("peer", self.connections_max);
         let mut connections = JoinSet::new();
         loop {
-            let place = Arc::clone(&places).acquire_owned();
-            let accepted = async {
-                let place = place.await.expect("the semaphore is never closed");
-                (place, listener.accept().await)
-            };
-            let (place, accepted) = tokio::select! {
+            let (stream, remote, permit) = tokio::select! {
                 () = &mut stop => return,
                 Some(_) = connections.join_next() => continue,
-                accepted = accepted => accepted,
+                accepted = limit.accept(&listener) => accepted,
             };
-            let accepted = accepted.and_then(|(stream, remote)| {
-                stream.set_nodelay(true)?;
-                Ok((stream, remote))
-            });
-            match accepted {
-                Ok((stream, remote)) => {
-                    let service = Arc::clone(&self);
-                    let tls = tls.clone();
-                    connections.spawn(async move {
-                        let connection = match tls {
-                            None => Connection::new(stream, write_timeout),
-                            Some(tls) => tls
-                                .accept(stream, remote)
-                                .await
-                                .map(|secured| Connection::secured(secured, write_timeout)),
-                        };
-                        // A handshake that failed was logged where its rules are known.
-                        if let Ok(connection) = connection {
-                            service.serve_connection(connection).await;
-                        }
-                        drop(place);
-                    });
-                }
-                Err(error) => {
-                    // Out of descriptors, most likely: accepting again at once would spin.
-                    warn!(%error, "failed to accept a peer connection");
-                    sleep(REDIAL_INTERVAL).await;
-                }
+            if let Err(error) = stream.set_nodelay(true) {
+                debug!(%error, "peer connection ended");
+                continue;
             }
+            let service = Arc::clone(&self);
+            let tls = tls.clone();
+            connections.spawn(async move {
+                let connection = match tls {
+                    None => Connection::new(stream, write_timeout),
+                    Some(tls) => tls
+                        .accept(stream, remote)
+                        .await
+                        .map(|secured| Connection::secured(secured, write_timeout)),
+                };
+                // A handshake that failed was logged where its rules are known.
+                if let Ok(connection) = connection {
+                    service.serve_connection(connection).await;
+                }
+                drop(permit);
+            });
         }
     }
 
     /// Serves one connection until it ends.
     pub async fn serve_connection(self: Arc<Self>, connection: Connection) {
+        let half_close = HalfClose::default();
         let handler = service_fn(|request| {
-            let service = Arc::clone(&self);
-            async move { Ok::<_, Infallible>(service.handle(request).await) }
+            let (service, guard) = (Arc::clone(&self), half_close.guard(&request));
+            async move {
+                let _guard = guard;
+                Ok::<_, Infallible>(service.handle(request).await)
+            }
         });
         let served = http1::Builder::new()
             .timer(Timer::new())
             .header_read_timeout(IO_TIMEOUT)
-            .serve_connection(TokioIo::new(connection), handler)
+            .serve_connection(TokioIo::new(half_close.wrap(connection)), handler)
             .await;
         if let Err(error) = served {
             debug!(%error, "peer connection ended");
