@@ -41,7 +41,6 @@ use crate::mailbox::Mailbox;
 use crate::metrics::{self, Metrics};
 use crate::peer::{PeerParts, PeerThread};
 use crate::queue::Queue;
-use crate::rank::HURRY;
 #[cfg(not(madsim))]
 use crate::spans::Spans;
 use crate::start_error::StartError;
@@ -126,6 +125,8 @@ pub(crate) struct PeerSide {
     pub(crate) wire: Wire,
     /// Each with whether it is for TLS.
     pub(crate) listeners: Vec<(Bound, bool)>,
+    /// The connection limit of each listener.
+    pub(crate) connections_max: usize,
 }
 
 /// The generators of tickets, one a slot.
@@ -324,7 +325,6 @@ impl Driver {
             stop: ended.clone(),
         };
         let packing = Arc::new(Queue::default());
-        node.view().set_hurry(HURRY);
         let packer = Packing::new(&node.view(), disk.clone(), replica.wal_options().clone());
         let consensus = Consensus::new(node, dealer.parts.clock, Arc::clone(&state), exits);
         let (of_log, shown) = (Arc::clone(&inbox), Arc::clone(&state));
@@ -442,6 +442,7 @@ fn start_peers(
         identity,
         wire: peers.wire,
         listeners: peers.listeners,
+        connections_max: peers.connections_max,
         event_loop,
         snapshots,
         questions,

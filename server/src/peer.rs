@@ -56,6 +56,8 @@ pub(crate) struct PeerParts {
     pub(crate) wire: Wire,
     /// Each with whether it is for TLS.
     pub(crate) listeners: Vec<(Bound, bool)>,
+    /// The connection limit of each listener.
+    pub(crate) connections_max: usize,
     /// The thread asks the node like those of clients do.
     pub(crate) event_loop: LoopParts,
     /// Takes snapshots.
@@ -64,6 +66,13 @@ pub(crate) struct PeerParts {
     pub(crate) questions: mpsc::UnboundedReceiver<Question>,
     /// Told when a peer says that this member is no longer one.
     pub(crate) ended: mpsc::UnboundedSender<String>,
+}
+
+/// The peer listeners and their settings.
+struct Ports {
+    listeners: Vec<(Bound, bool)>,
+    connections_max: usize,
+    tls: Option<PeerTls>,
 }
 
 impl PeerThread {
@@ -75,7 +84,11 @@ impl PeerThread {
             Arc::clone(&parts.event_loop.inbox),
             Arc::clone(&parts.event_loop.state),
         );
-        let tls = parts.wire.tls.clone();
+        let ports = Ports {
+            listeners: parts.listeners,
+            connections_max: parts.connections_max,
+            tls: parts.wire.tls.clone(),
+        };
         let events = move |events| deliver(&inbox, &state, &parts.ended, events);
         let transport = Arc::new(Transport::new(
             parts.identity,
@@ -88,9 +101,13 @@ impl PeerThread {
             let transport = Arc::clone(&transport);
             move || {
                 let (snapshots, questions) = (parts.snapshots, parts.questions);
-                let (listeners, event_loop) = (parts.listeners, parts.event_loop);
                 serve(
-                    transport, listeners, tls, event_loop, snapshots, questions, stopped,
+                    transport,
+                    ports,
+                    parts.event_loop,
+                    snapshots,
+                    questions,
+                    stopped,
                 )
             }
         })?;
@@ -133,8 +150,7 @@ fn deliver(
 
 async fn serve(
     transport: Arc<Transport>,
-    listeners: Vec<(Bound, bool)>,
-    tls: Option<PeerTls>,
+    ports: Ports,
     parts: LoopParts,
     snapshots: Intake,
     questions: mpsc::UnboundedReceiver<Question>,
@@ -159,9 +175,10 @@ async fn serve(
         event_loop,
         snapshots,
     };
-    let service = Arc::new(Service::new(transport, Arc::new(local)));
+    let service = Service::new(transport, Arc::new(local));
+    let service = Arc::new(service.with_connections_max(ports.connections_max));
     let mut tasks = JoinSet::new();
-    for (listener, is_secure) in listeners {
+    for (listener, is_secure) in ports.listeners {
         let listener = Listener::adopt(listener).expect("it was bound without blocking");
         let mut stopped = stopped.clone();
         let stop = async move {
@@ -169,7 +186,7 @@ async fn serve(
             let _ = stopped.wait_for(|stopped| *stopped).await;
         };
         let service = Arc::clone(&service);
-        match tls.clone().filter(|_| is_secure) {
+        match ports.tls.clone().filter(|_| is_secure) {
             Some(tls) => tasks.spawn(service.serve_securely(listener, tls, stop)),
             None => tasks.spawn(service.serve(listener, stop)),
         };

@@ -26,6 +26,8 @@ pub fn main() -> ExitCode {
     if let Some(ended) = proxy::run(&arguments) {
         return ended;
     }
+    // Before the configuration is checked, which rejects a limit that is too low.
+    quorate_daemon::open_files::raise_limit();
     let environment: Vec<_> = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
         .collect();

@@ -1,26 +1,18 @@
-//! Priorities of threads, for when processors are short.
+//! Thread priorities and time slices.
 //!
 //! ```text
-//!   First        consensus, log               every client waits for them, and they have little to do each time
-//!   Usual        connections, also of peers   a client that always has more to say keeps them busy
-//!   Background   checkpoints, large answers   long work
+//!   First        consensus, WAL                 raised priority if permitted, shortest slices
+//!   Usual        client and peer connections    the process's priority
+//!   Background   checkpoints, large responses   the process's priority, shortest slices
 //! ```
 //!
-//! Beside a thread that is always busy, another one that is woken waits for up to some milliseconds, and a write wakes
-//! four. On Linux a thread has a priority of its own. A process that was started with another one than the usual keeps
-//! it, as far as it is the lower one.
+//! No thread runs below the process's priority or yields its CPU. Nice values are compared across
+//! the whole host, so a lowered thread starves behind other processes, and some client waits for
+//! every kind of work, if only through the store's lock. A process that was started with a nice
+//! value other than 0 keeps it for all threads.
 //!
-//! Who works in the background may be without a processor for tens of milliseconds. While it has the store's lock, which
-//! writes wait for, it goes first, too ([`HURRY`]), where it may.
-//!
-//! A higher priority is a larger share, not an earlier one: since Linux 6.6 who runs may end its slice of time first. Since
-//! 6.12 who asks for shorter slices is let in at once, which needs no right. But a slice that is over may run on until the
-//! kernel's next tick, up to 4 ms later. Threads that strangers can keep busy end theirs themselves ([`give_way`]).
-
-use std::cell::Cell;
-use std::time::{Duration, Instant};
-
-use quorate_core::mvcc::Hurry;
+//! Since Linux 6.12 a thread can request short time slices without any privilege. That lowers the
+//! scheduling latency of the member's threads and leaves their CPU share unchanged.
 
 /// What a thread is to the others of its process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,47 +25,6 @@ pub(crate) enum Rank {
     Background,
 }
 
-/// Who gives way loses the rest of its slice: more often, connections would hardly come in while processors are short.
-const RUN_MAX: Duration = Duration::from_micros(200);
-
-/// After a piece of work: lets threads go that wait for this processor, unless it has just done so. Whether it did.
-pub(crate) fn give_way() -> bool {
-    thread_local! {
-        static LAST: Cell<Option<Instant>> = const { Cell::new(None) };
-    }
-    let is_due = !cfg!(madsim) && LAST.get().is_none_or(|last| last.elapsed() >= RUN_MAX);
-    if is_due {
-        std::thread::yield_now();
-        LAST.set(Some(Instant::now()));
-    }
-    is_due
-}
-
-/// Gives way whenever this has done what it can.
-#[cfg(not(madsim))]
-pub(crate) async fn giving_way<F: Future>(work: F) -> F::Output {
-    let mut work = std::pin::pin!(work);
-    std::future::poll_fn(|context| {
-        let polled = work.as_mut().poll(context);
-        give_way();
-        polled
-    })
-    .await
-}
-
-/// For the store: what its readers do around each hold of its lock.
-#[cfg(all(not(madsim), target_os = "linux"))]
-pub(crate) const HURRY: Hurry = Hurry {
-    begin: linux::begin_to_hurry,
-    end: linux::end_to_hurry,
-};
-
-#[cfg(any(madsim, not(target_os = "linux")))]
-pub(crate) const HURRY: Hurry = Hurry {
-    begin: || {},
-    end: || {},
-};
-
 #[cfg(all(not(madsim), not(target_os = "linux")))]
 impl Rank {
     /// Does nothing: priorities are those of whole processes here.
@@ -82,7 +33,6 @@ impl Rank {
 
 #[cfg(all(not(madsim), target_os = "linux"))]
 mod linux {
-    use std::cell::Cell;
     use std::io;
     use std::time::Duration;
 
@@ -94,10 +44,6 @@ mod linux {
     /// More would not change anything: all others together get no more than a thirtieth of the processor meanwhile.
     const FIRST_NICE: i32 = -15;
 
-    /// A tenth of a processor beside a usual thread: what such threads hold of the store's lock, for some hundred rows at
-    /// a time, is thereby not held for long.
-    const BACKGROUND_NICE: i32 = 10;
-
     /// The shortest slice that there is.
     const FIRST_SLICE: Duration = Duration::from_micros(100);
 
@@ -107,31 +53,6 @@ mod linux {
     /// As short: who loses the processor after a long one waits for as much longer.
     const BACKGROUND_SLICE: Duration = FIRST_SLICE;
 
-    /// The nice values of a background thread: its own, and that of its hurry.
-    #[derive(Clone, Copy)]
-    struct Paces {
-        usual: i32,
-        hurried: i32,
-    }
-
-    thread_local! {
-        /// None for all others, and without the right to go faster.
-        static PACES: Cell<Option<Paces>> = const { Cell::new(None) };
-    }
-
-    pub(super) fn begin_to_hurry() {
-        if let Some(paces) = PACES.get() {
-            // It was possible before.
-            let _ = setpriority_process(None, paces.hurried);
-        }
-    }
-
-    pub(super) fn end_to_hurry() {
-        if let Some(paces) = PACES.get() {
-            let _ = setpriority_process(None, paces.usual);
-        }
-    }
-
     impl Rank {
         /// Gives this rank to the calling thread, as far as the process has the right to.
         pub(crate) fn take(self) {
@@ -140,8 +61,7 @@ mod linux {
             };
             let nice = match self {
                 Self::First if own == 0 => FIRST_NICE,
-                Self::First | Self::Usual => own,
-                Self::Background => own.max(BACKGROUND_NICE),
+                Self::First | Self::Usual | Self::Background => own,
             };
             if nice != own
                 && let Err(error) = setpriority_process(None, nice)
@@ -155,16 +75,6 @@ mod linux {
             };
             if let Err(error) = set_slice(slice) {
                 debug!(%error, rank = ?self, "a thread keeps its slices of time");
-            }
-            if self == Self::Background {
-                let first = if own == 0 { FIRST_NICE } else { own };
-                let may = |hurried: &i32| setpriority_process(None, *hurried).is_ok();
-                let hurried = [first, own].into_iter().filter(|it| *it < nice).find(may);
-                PACES.set(hurried.map(|hurried| Paces {
-                    usual: nice,
-                    hurried,
-                }));
-                end_to_hurry();
             }
         }
     }
@@ -209,35 +119,11 @@ mod linux {
         fn threads_take_their_rank_alone() {
             let own = getpriority_process(None).expect("a thread knows its own");
             assert_eq!(nice_of(|| Rank::Usual.take()), own);
-            assert_eq!(nice_of(|| Rank::Background.take()), own.max(10));
+            assert_eq!(nice_of(|| Rank::Background.take()), own);
             let may_go_first = own == 0 && nice_of(|| _ = setpriority_process(None, -15)) == -15;
             let first = if may_go_first { -15 } else { own };
             assert_eq!(nice_of(|| Rank::First.take()), first);
             assert_eq!(getpriority_process(None), Ok(own));
-        }
-
-        #[test]
-        fn a_background_thread_goes_first_while_it_hurries() {
-            let own = getpriority_process(None).expect("a thread knows its own");
-            let background = nice_of(|| Rank::Background.take());
-            let first = nice_of(|| Rank::First.take());
-            let hurried = nice_of(|| {
-                Rank::Background.take();
-                begin_to_hurry();
-            });
-            let may_go_back = nice_of(move || {
-                let lowered = setpriority_process(None, background);
-                lowered.expect("everybody may go last");
-                _ = setpriority_process(None, own);
-            }) == own;
-            assert_eq!(hurried, if may_go_back { first } else { background });
-            let after = nice_of(|| {
-                Rank::Background.take();
-                begin_to_hurry();
-                end_to_hurry();
-            });
-            assert_eq!(after, background);
-            assert_eq!(nice_of(begin_to_hurry), own, "others are as fast as always");
         }
 
         #[expect(unsafe_code, reason = "no crate offers this call to the system")]
@@ -263,20 +149,5 @@ mod linux {
             let is_known = usual > Duration::ZERO;
             assert!(!is_known || (first < usual && background < usual));
         }
-    }
-}
-
-#[cfg(all(test, not(madsim)))]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_thread_gives_way_again_and_again_but_not_all_the_time() {
-        const TIMES: u32 = 5;
-        let began = Instant::now();
-        for _ in 0..=TIMES {
-            while !give_way() {}
-        }
-        assert!(began.elapsed() >= RUN_MAX * TIMES);
     }
 }

@@ -7,6 +7,7 @@
 //!
 //! The main thread accepts connections and waits for signals; everything else has a thread of its own.
 
+mod descriptors;
 mod disk;
 mod doors;
 mod listeners;
@@ -96,7 +97,12 @@ async fn run_on<D: SharedDisk>(
     #[cfg(not(madsim))]
     let security = client_security::open(config).map_err(StartError::ClientSecurity)?;
     #[cfg(not(madsim))]
-    let reception = Reception::open(&listeners.clients, security.as_ref(), &launch.vitals)?;
+    let reception = Reception::open(
+        &listeners.clients,
+        &listeners.metrics_limit,
+        security.as_ref(),
+        &launch.vitals,
+    )?;
     let initialized = wal::exists(&disk, &log).map_err(BootstrapError::from)?;
     lines::data_directory(config, initialized);
     #[cfg(not(madsim))]
@@ -141,6 +147,7 @@ async fn run_on<D: SharedDisk>(
         PeerSide {
             wire,
             listeners: listeners.peers,
+            connections_max: listeners.peer_connections_max,
         },
         &ended,
     )?;
@@ -160,11 +167,11 @@ async fn run_on<D: SharedDisk>(
             reception.close().await;
         }
         // Whether the member lives does not depend on others.
-        doors.open(metrics, &mut acceptors)?;
+        doors.open(metrics, &listeners.metrics_limit, &mut acceptors)?;
         published(member.event_loop.state()).await;
         lines::published(metadata.member, metadata.cluster, config);
         lines::ready_to_serve_client_requests();
-        doors.open(clients, &mut acceptors)?;
+        doors.open(clients, &listeners.client_limit, &mut acceptors)?;
         lines::now_serving(metadata.member, config);
         start.end();
         lines::started(&start.phases_took());

@@ -15,7 +15,7 @@ use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
-use quorate_net::rt::Stream;
+use quorate_net::rt::{ConnectionPermit, Stream};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 
@@ -42,6 +42,8 @@ pub(super) struct Socket {
     /// How long the client may take nothing of what waits; none is forever.
     patience: Option<Duration>,
     outgoing: Mutex<Outgoing>,
+    /// Held here because a socket with unsent data outlives its connection's task.
+    _permit: Option<ConnectionPermit>,
 }
 
 #[derive(Debug, Default)]
@@ -198,7 +200,12 @@ pub(crate) struct Coalesced {
 
 impl Coalesced {
     /// With a session if its bytes are TLS.
-    pub(crate) fn new(event_loop: EventLoop, stream: Stream, session: Option<Session>) -> Self {
+    pub(crate) fn new(
+        event_loop: EventLoop,
+        stream: Stream,
+        session: Option<Session>,
+        permit: Option<ConnectionPermit>,
+    ) -> Self {
         let is_session = session.is_some();
         let outgoing = Outgoing {
             session,
@@ -208,6 +215,7 @@ impl Coalesced {
             stream,
             patience: event_loop.state().limits.patience(),
             outgoing: Mutex::new(outgoing),
+            _permit: permit,
         };
         Self {
             event_loop,

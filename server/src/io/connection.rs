@@ -18,6 +18,7 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use quorate_net::half_close::HalfClose;
 use quorate_net::rt::{Remote, Stream, Timer};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::sync::watch;
@@ -60,8 +61,9 @@ pub(super) async fn serve(
         read_ahead,
         session,
         visitor,
+        permit,
     } = opening;
-    let mut io = Coalesced::new(services.event_loop().clone(), stream, session);
+    let mut io = Coalesced::new(services.event_loop().clone(), stream, session, permit);
     let sniffed = tokio::time::timeout(HEADER_TIMEOUT, sniff(&mut io, &read_ahead)).await;
     let (read_ahead, is_http2) = match sniffed {
         Ok(Ok(sniffed)) => sniffed,
@@ -77,7 +79,6 @@ pub(super) async fn serve(
         let served = Box::pin(http2::serve(io, kind, visitor, services, closing));
         served.await.map_err(|error| error.to_string())
     } else {
-        let io = TokioIo::new(io);
         let served = Box::pin(serve_http1(io, kind, visitor, services, closing));
         served.await.map_err(|error| error.to_string())
     };
@@ -108,7 +109,7 @@ async fn sniff(
 }
 
 async fn serve_http1(
-    io: TokioIo<Coalesced>,
+    io: Coalesced,
     kind: Traffic,
     visitor: Visitor,
     services: Arc<Services>,
@@ -117,18 +118,21 @@ async fn serve_http1(
     let (visitor, services) = (&visitor, &services);
     #[cfg(not(madsim))]
     let seat = Seat::default();
+    let half_close = HalfClose::default();
     let connection = http1::Builder::new()
         .timer(Timer::new())
         .header_read_timeout(HEADER_TIMEOUT)
         .max_buf_size(HTTP1_HEADER_BYTES_MAX)
         .serve_connection(
-            io,
+            TokioIo::new(half_close.wrap(io)),
             service_fn(|request: http::Request<Incoming>| {
                 clients::count_request(request.headers());
+                let guard = half_close.guard(&request);
                 #[cfg(not(madsim))]
                 let request = with_seat(request, &seat);
                 let request = request.map(Body::new);
                 async move {
+                    let _guard = guard;
                     let answer = pages::answer(kind, visitor, services, request).await;
                     // Not before: its body may never come.
                     turn::count_call(services.event_loop());

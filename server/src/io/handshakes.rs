@@ -14,7 +14,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
-use quorate_net::rt::{self, Detached, Remote, Stream};
+use quorate_net::rt::{self, ConnectionPermit, Detached, Remote, Stream};
 use quorate_net::tls::{PeerCertificate, ServerTls};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
 use tokio::sync::{Semaphore, mpsc};
@@ -23,7 +23,7 @@ use tracing::{debug, warn};
 use super::{Entry, Opening, Traffic, Visitor, enter};
 use crate::event_loop::Session;
 use crate::host::Runtime;
-use crate::rank::{Rank, giving_way};
+use crate::rank::Rank;
 
 /// Connections on their way to the thread.
 const WAITING_MAX: usize = 256;
@@ -58,23 +58,38 @@ struct Pending {
     remote: Remote,
     kind: Traffic,
     gate: Gate,
+    permit: Option<ConnectionPermit>,
 }
 
 impl Handshakes {
     /// Starts the thread; it ends when the last handle is dropped.
     pub fn start(entries: Vec<Entry>) -> io::Result<Self> {
         let (sender, pending) = mpsc::channel(WAITING_MAX);
-        Runtime::new()?.start("tls", Rank::Background, move || run(pending, entries))?;
+        Runtime::new()?.start("tls", Rank::Usual, move || run(pending, entries))?;
         Ok(Self(sender))
     }
 
     /// Hands a connection over; waits while too many wait already.
     pub async fn begin(&self, stream: Detached, remote: Remote, kind: Traffic, gate: Gate) {
+        self.begin_with_permit(stream, remote, kind, gate, None)
+            .await;
+    }
+
+    /// Like [`Self::begin`], and keeps `permit` until the socket is closed.
+    pub(crate) async fn begin_with_permit(
+        &self,
+        stream: Detached,
+        remote: Remote,
+        kind: Traffic,
+        gate: Gate,
+        permit: Option<ConnectionPermit>,
+    ) {
         let pending = Pending {
             stream,
             remote,
             kind,
             gate,
+            permit,
         };
         // A thread that has ended drops the connection: the server is going down.
         let _ = self.0.send(pending).await;
@@ -88,7 +103,7 @@ async fn run(mut pending: mpsc::Receiver<Pending>, entries: Vec<Entry>) {
         let (entries, permits) = (Arc::clone(&entries), Arc::clone(&permits));
         tokio::spawn(async move {
             let remote = pending.remote;
-            if let Err(error) = giving_way(open(pending, &entries, &permits)).await {
+            if let Err(error) = open(pending, &entries, &permits).await {
                 log_rejected(remote, &error);
             }
         });
@@ -102,6 +117,7 @@ async fn open(pending: Pending, entries: &[Entry], permits: &Semaphore) -> io::R
         remote,
         kind,
         gate,
+        permit,
     } = pending;
     let mut stream = rt::attach(stream)?;
     stream.set_nodelay(true)?;
@@ -113,17 +129,18 @@ async fn open(pending: Pending, entries: &[Entry], permits: &Semaphore) -> io::R
         if byte != HANDSHAKE_RECORD {
             let opening = Opening {
                 read_ahead: first,
+                permit,
                 ..Opening::default()
             };
             enter(entries, rt::detach(stream)?, remote, kind, opening).await;
             return Ok(());
         }
     }
-    let permit = permits.acquire().await;
+    let handshake = permits.acquire().await;
     let begun = Begun { first, stream };
     let address = remote.address().map(|address| address.ip());
     let accepted = gate.tls.accept(begun, address).await?;
-    drop(permit);
+    drop(handshake);
     let (Begun { stream, .. }, connection) = accepted.stream.into_inner();
     let opening = Opening {
         read_ahead: Bytes::new(),
@@ -132,6 +149,7 @@ async fn open(pending: Pending, entries: &[Entry], permits: &Semaphore) -> io::R
             is_secure: true,
             user: user(accepted.certificate.as_ref(), &gate),
         },
+        permit,
     };
     enter(entries, rt::detach(stream)?, remote, kind, opening).await;
     Ok(())

@@ -6,13 +6,9 @@
 //! What is accepted has the socket's probes of silent connections: they keep balancers and firewalls between from
 //! forgetting a watch on which nothing happens, and end the connection of a client that has vanished.
 
-#[cfg(madsim)]
 use std::io;
 
 pub use quorate_net::rt::Bound;
-
-#[cfg(not(madsim))]
-pub use self::system::bind;
 
 /// Binds `host:port` in the simulated network.
 #[cfg(madsim)]
@@ -21,49 +17,17 @@ pub async fn bind(host_port: &str) -> io::Result<Bound> {
     Ok(listener.into())
 }
 
+/// Binds `host:port` as [`quorate_net::rt::listen`] does. With `reuse_port`, other sockets that set
+/// it too may share the port.
 #[cfg(not(madsim))]
-mod system {
-    use std::io;
-    use std::net::{SocketAddr, ToSocketAddrs as _};
-
-    use quorate_net::rt::{Bound, probe_silent};
-    use socket2::{Domain, Protocol, SockRef, Socket, Type};
-
-    /// Connections that may wait to be accepted; the kernel cuts it to `somaxconn`.
-    const BACKLOG: i32 = 4096;
-
-    /// Binds `host:port`. Of a name with several addresses it takes one, an IPv4 address if there is one, as Go does.
-    /// With `reuse_port` other sockets that are bound so may have the same port.
-    pub fn bind(host_port: &str, reuse_port: bool) -> io::Result<Bound> {
-        let address = host_port
-            .to_socket_addrs()?
-            .min_by_key(SocketAddr::is_ipv6)
-            .ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "the name has no address"))?;
-        let socket = Socket::new(
-            Domain::for_address(address),
-            Type::STREAM,
-            Some(Protocol::TCP),
-        )?;
-        socket.set_reuse_address(true)?;
-        if reuse_port {
-            socket.set_reuse_port(true)?;
-        }
-        if address.is_ipv6() {
-            // As Go does: an address of one family listens on that family, `[::]` on both.
-            socket.set_only_v6(!address.ip().is_unspecified())?;
-        }
-        probe_silent(&SockRef::from(&socket))?;
-        socket.bind(&address.into())?;
-        socket.listen(BACKLOG)?;
-        socket.set_nonblocking(true)?;
-        Ok(Bound::Tcp(socket.into()))
-    }
+pub fn bind(host_port: &str, reuse_port: bool) -> io::Result<Bound> {
+    let mut options = quorate_net::rt::ListenOptions::default();
+    options.reuse_port = reuse_port;
+    quorate_net::rt::listen(host_port, options).map(Bound::Tcp)
 }
 
 #[cfg(test)]
 mod tests {
-    use std::io;
-
     use super::*;
 
     #[test]

@@ -20,7 +20,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_net::rt::{self, Detached, JoinSet, Remote};
+use quorate_net::rt::{self, ConnectionPermit, Detached, JoinSet, Remote};
 use tokio::sync::{mpsc, watch};
 use tracing::warn;
 
@@ -59,6 +59,8 @@ struct Opening {
     /// Its keys, after a handshake.
     session: Option<Session>,
     visitor: Visitor,
+    /// Counts the connection against its listener's limit.
+    permit: Option<ConnectionPermit>,
 }
 
 /// The other end's identity, by its handshake.
@@ -131,6 +133,21 @@ impl IoThread {
 /// Gives a connection to the thread with the fewest; waits while too many wait there already.
 pub async fn assign(entries: &[Entry], stream: Detached, remote: Remote, kind: Traffic) {
     enter(entries, stream, remote, kind, Opening::default()).await;
+}
+
+/// Like [`assign`], and keeps `permit` until the socket is closed.
+pub(crate) async fn assign_with_permit(
+    entries: &[Entry],
+    stream: Detached,
+    remote: Remote,
+    kind: Traffic,
+    permit: ConnectionPermit,
+) {
+    let opening = Opening {
+        permit: Some(permit),
+        ..Opening::default()
+    };
+    enter(entries, stream, remote, kind, opening).await;
 }
 
 /// Gives a connection that has begun to the thread with the fewest.

@@ -1,8 +1,6 @@
 //! How clients come in: each listener hands its connections to the IO threads, by way of a handshake if they are for TLS.
 
-use std::time::Duration;
-
-use quorate_net::rt::{self, JoinSet, Listener};
+use quorate_net::rt::{self, ConnectionLimit, JoinSet, Listener};
 use tracing::warn;
 
 use super::listeners::ClientListener;
@@ -10,13 +8,9 @@ use super::listeners::ClientListener;
 use crate::client_security::ClientSide;
 #[cfg(not(madsim))]
 use crate::io::handshakes::{Gate, Handshakes};
-use crate::io::{Entry, Traffic, assign};
+use crate::io::{Entry, Traffic, assign_with_permit};
 use crate::log::lines;
-use crate::rank::give_way;
 use crate::start_error::StartError;
-
-/// After an accept that failed, most likely since there are no file descriptors left.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Through what clients come in.
 pub(super) struct Doors {
@@ -56,6 +50,7 @@ impl Doors {
     pub(super) fn open(
         &self,
         listeners: Vec<ClientListener>,
+        limit: &ConnectionLimit,
         acceptors: &mut JoinSet<()>,
     ) -> Result<(), StartError> {
         for listener in listeners {
@@ -75,7 +70,12 @@ impl Doors {
                 }
                 _ => door,
             };
-            acceptors.spawn(accept_forever(Listener::adopt(bound)?, traffic, door));
+            acceptors.spawn(accept_forever(
+                Listener::adopt(bound)?,
+                limit.clone(),
+                traffic,
+                door,
+            ));
             let carried = match traffic {
                 Traffic::GrpcAndHttp => lines::Traffic::GrpcAndHttp,
                 Traffic::Grpc => lines::Traffic::Grpc,
@@ -96,24 +96,26 @@ impl Doors {
     }
 }
 
-async fn accept_forever(listener: Listener, traffic: Traffic, door: Door) {
+async fn accept_forever(listener: Listener, limit: ConnectionLimit, traffic: Traffic, door: Door) {
     loop {
-        let accepted = listener.accept().await;
-        match accepted.and_then(|(stream, remote)| Ok((rt::detach(stream)?, remote))) {
-            Ok((stream, remote)) => match &door {
-                Door::Plain(entries) => assign(entries, stream, remote, traffic).await,
-                #[cfg(not(madsim))]
-                Door::Secure(handshakes, gate) => {
-                    handshakes
-                        .begin(stream, remote, traffic, gate.clone())
-                        .await;
-                }
-            },
+        let (stream, remote, permit) = limit.accept(&listener).await;
+        let stream = match rt::detach(stream) {
+            Ok(stream) => stream,
             Err(error) => {
-                warn!(error = %error, "cannot accept a client connection");
-                tokio::time::sleep(ACCEPT_PAUSE).await;
+                warn!(remote = %remote, error = %error, "cannot serve a connection");
+                continue;
+            }
+        };
+        match &door {
+            Door::Plain(entries) => {
+                assign_with_permit(entries, stream, remote, traffic, permit).await
+            }
+            #[cfg(not(madsim))]
+            Door::Secure(handshakes, gate) => {
+                handshakes
+                    .begin_with_permit(stream, remote, traffic, gate.clone(), Some(permit))
+                    .await;
             }
         }
-        give_way();
     }
 }

@@ -1,9 +1,14 @@
 //! The sockets of a member, which are bound before its disk is touched.
 
-use quorate_net::rt::Bound;
+use quorate_net::rt::{Bound, ConnectionLimit};
+#[cfg(not(madsim))]
+use quorate_net::rt::{ListenOptions, listen};
 
+use super::descriptors::Budget;
 use crate::config::{Config, Url};
-use crate::io::{Traffic, listener};
+use crate::io::Traffic;
+#[cfg(madsim)]
+use crate::io::listener;
 use crate::start_error::StartError;
 
 /// Everything that is bound before the disk is touched.
@@ -11,6 +16,10 @@ pub(super) struct Listeners {
     pub(super) clients: Vec<ClientListener>,
     /// Each with whether it is for TLS.
     pub(super) peers: Vec<(Bound, bool)>,
+    /// The connection limit of each peer listener.
+    pub(super) peer_connections_max: usize,
+    pub(super) client_limit: ConnectionLimit,
+    pub(super) metrics_limit: ConnectionLimit,
 }
 
 /// A socket for clients.
@@ -49,7 +58,16 @@ impl Listeners {
             }
             peers.push((bind(config, url).await?, url.scheme.is_tls()));
         }
-        Ok(Self { clients, peers })
+        let budget = Budget::of_process();
+        // An idle listener holds a permit, so fewer permits than listeners would starve one.
+        let limit = |kind, share: usize| ConnectionLimit::new(kind, share.max(clients.len()));
+        Ok(Self {
+            peer_connections_max: budget.peers / peers.len().max(1),
+            client_limit: limit("client", budget.clients),
+            metrics_limit: limit("metrics", budget.metrics),
+            clients,
+            peers,
+        })
     }
 }
 
@@ -88,7 +106,10 @@ async fn bind(config: &Config, url: &Url) -> Result<Bound, StartError> {
     let bound = if url.scheme.is_unix() {
         Bound::unix(address.as_ref())
     } else {
-        listener::bind(&address, config.socket_reuse_port)
+        let mut options = ListenOptions::default();
+        options.reuse_port = config.socket_reuse_port;
+        options.ipv4_only = has_ipv6_listener(config, url.port);
+        listen(&address, options).map(Bound::Tcp)
     };
     #[cfg(madsim)]
     let bound = {
@@ -99,4 +120,18 @@ async fn bind(config: &Config, url: &Url) -> Result<Bound, StartError> {
         url: url.to_string(),
         source,
     })
+}
+
+/// Whether a URL binds `port` on one IPv6 address, which a dual-stack `0.0.0.0` would conflict with.
+#[cfg(not(madsim))]
+fn has_ipv6_listener(config: &Config, port: u16) -> bool {
+    let lists = [
+        &config.listen_client_urls,
+        &config.listen_client_http_urls,
+        &config.listen_metrics_urls,
+        &config.listen_peer_urls,
+    ];
+    let urls = lists.into_iter().flatten();
+    let mut addresses = urls.filter(|url| url.port == port).filter_map(Url::ip);
+    port != 0 && addresses.any(|ip| ip.is_ipv6() && !ip.is_unspecified())
 }

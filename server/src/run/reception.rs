@@ -10,10 +10,9 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use quorate_net::rt::{Bound, JoinSet};
+use quorate_net::rt::{Bound, ConnectionLimit, JoinSet, Listener, Remote, Stream};
 use quorate_net::tls::ServerTls;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tracing::debug;
 
@@ -28,9 +27,6 @@ use crate::vitals::Vitals;
 /// No probe needs longer.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// Probes at the same time; others wait in the operating system's queue.
-const PROBES_MAX: usize = 64;
-
 /// The first byte of a TLS handshake.
 const HANDSHAKE_RECORD: u8 = 22;
 
@@ -44,6 +40,7 @@ impl Reception {
     /// Answers from now on, if there is a listener for that.
     pub(super) fn open(
         listeners: &[ClientListener],
+        limit: &ConnectionLimit,
         security: Option<&ClientSide>,
         vitals: &Arc<Vitals>,
     ) -> io::Result<Option<Self>> {
@@ -60,13 +57,19 @@ impl Reception {
             return Ok(None);
         }
         let (closing, closed) = watch::channel(false);
-        let vitals = Arc::clone(vitals);
+        let (vitals, limit) = (Arc::clone(vitals), limit.clone());
         let thread = Runtime::new()?.start("reception", Rank::Usual, move || async move {
             let mut doors = JoinSet::new();
             for (socket, tls) in sockets {
-                match TcpListener::from_std(socket) {
+                match Listener::adopt(Bound::Tcp(socket)) {
                     Ok(socket) => {
-                        _ = doors.spawn(receive(socket, tls, Arc::clone(&vitals), closed.clone()))
+                        _ = doors.spawn(receive(
+                            socket,
+                            limit.clone(),
+                            tls,
+                            Arc::clone(&vitals),
+                            closed.clone(),
+                        ))
                     }
                     Err(error) => debug!(%error, "nobody answers probes during the start"),
                 }
@@ -84,43 +87,46 @@ impl Reception {
 }
 
 async fn receive(
-    socket: TcpListener,
+    socket: Listener,
+    limit: ConnectionLimit,
     tls: Option<ServerTls>,
     vitals: Arc<Vitals>,
     mut closing: watch::Receiver<bool>,
 ) {
     let mut probes = JoinSet::new();
     loop {
-        let accepted = tokio::select! {
-            accepted = socket.accept(), if probes.len() < PROBES_MAX => accepted,
+        let (stream, remote, permit) = tokio::select! {
+            accepted = limit.accept(&socket) => accepted,
             Some(_) = probes.join_next() => continue,
             _ = closing.wait_for(|closing| *closing) => break,
         };
-        match accepted {
-            Ok((stream, _)) => {
-                let (tls, vitals) = (tls.clone(), Arc::clone(&vitals));
-                probes.spawn(async move {
-                    // A client that is too slow may ask again.
-                    let _ = tokio::time::timeout(PATIENCE, attend(stream, tls, &vitals)).await;
-                });
-            }
-            Err(error) => {
-                debug!(%error, "cannot accept a probe");
-                tokio::time::sleep(Duration::from_millis(100)).await;
-            }
-        }
+        let (tls, vitals) = (tls.clone(), Arc::clone(&vitals));
+        probes.spawn(async move {
+            // A client that is too slow may ask again.
+            let _ = tokio::time::timeout(PATIENCE, attend(stream, remote, tls, &vitals)).await;
+            drop(permit);
+        });
     }
     let answered = async { while probes.join_next().await.is_some() {} };
     let _ = tokio::time::timeout(Duration::from_millis(100), answered).await;
 }
 
-async fn attend(stream: TcpStream, tls: Option<ServerTls>, vitals: &Vitals) -> io::Result<()> {
-    let remote = stream.peer_addr()?.ip();
+async fn attend(
+    stream: Stream,
+    remote: Remote,
+    tls: Option<ServerTls>,
+    vitals: &Vitals,
+) -> io::Result<()> {
+    let Stream::Tcp(stream) = stream else {
+        unreachable!("only TCP listeners are served during startup");
+    };
     let mut first = [0];
     stream.peek(&mut first).await?;
     match tls {
         Some(tls) if first[0] == HANDSHAKE_RECORD => {
-            let accepted = tls.accept(stream, Some(remote)).await?;
+            let accepted = tls
+                .accept(stream, remote.address().map(|address| address.ip()))
+                .await?;
             answer(accepted.stream, vitals).await;
         }
         _ => answer(stream, vitals).await,
@@ -137,6 +143,8 @@ async fn answer(stream: impl AsyncRead + AsyncWrite + Unpin, vitals: &Vitals) {
         .timer(TokioTimer::new())
         .header_read_timeout(PATIENCE)
         .keep_alive(false)
+        // No response waits for anything, so there is nothing to cancel on EOF.
+        .half_close(true)
         .serve_connection(TokioIo::new(stream), page);
     if let Err(error) = served.await {
         debug!(%error, "a probe has ended early");
@@ -146,7 +154,7 @@ async fn answer(stream: impl AsyncRead + AsyncWrite + Unpin, vitals: &Vitals) {
 #[cfg(test)]
 mod tests {
     use std::io::{Read as _, Write as _};
-    use std::net::{SocketAddr, TcpStream as Client};
+    use std::net::{Shutdown, SocketAddr, TcpStream as Client};
 
     use super::*;
     use crate::config::Url;
@@ -155,6 +163,10 @@ mod tests {
     fn ask(address: SocketAddr, path: &str) -> String {
         let mut stream = Client::connect(address).expect("it listens");
         write!(stream, "GET {path} HTTP/1.1\r\nhost: x\r\n\r\n").expect("it reads");
+        // As `nc -N` does.
+        stream
+            .shutdown(Shutdown::Write)
+            .expect("the socket is open");
         let mut answer = String::new();
         stream.read_to_string(&mut answer).expect("it answers");
         answer
@@ -175,7 +187,9 @@ mod tests {
         let vitals = Arc::new(Vitals::default());
         vitals.start.enter(Phase::Log);
         let listeners = [listener];
-        let reception = Reception::open(&listeners, None, &vitals).expect("there are threads");
+        let limit = ConnectionLimit::new("metrics", 8);
+        let reception =
+            Reception::open(&listeners, &limit, None, &vitals).expect("there are threads");
         // This blocks the runtime of the test, as reading does.
         assert!(ask(address, "/livez").starts_with("HTTP/1.1 200 "));
         assert!(ask(address, "/readyz").starts_with("HTTP/1.1 503 "));

@@ -1,14 +1,12 @@
 //! What a member asks of the system that it runs on: syncs, locked memory, and somebody to tell that it serves.
 
 use std::os::unix::net::UnixDatagram;
-use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_proto::etcdserverpb as pb;
 
-use crate::support::Member;
-
-const PATIENCE: Duration = Duration::from_secs(60);
+use crate::pages::get;
+use crate::support::{Member, free_port};
 
 #[test]
 fn systemd_is_told_once_that_the_member_serves() {
@@ -121,28 +119,25 @@ async fn memory_is_locked_where_that_is_permitted_and_a_limit_ends_the_start() {
     );
 }
 
-/// How nice the member's threads of this name are.
-fn niceness(member: &Member, name: &str) -> Vec<i32> {
+/// The name and nice value of each thread of the member.
+fn nice_values(member: &Member) -> Vec<(String, i32)> {
     let threads = format!("/proc/{}/task", member.process_id());
     let threads = std::fs::read_dir(threads).expect("it runs");
-    let mut found = Vec::new();
-    for thread in threads {
-        let stat = thread.expect("listed").path().join("stat");
-        // A thread may have ended.
-        let stat = std::fs::read_to_string(stat).unwrap_or_default();
-        let (before, after) = stat.split_once(") ").unwrap_or_default();
-        if before.ends_with(&format!("({name}")) {
-            // The 19th field of all; the name is the second.
-            let nice = after.split(' ').nth(16).expect("it has the field");
-            found.push(nice.parse().expect("a number"));
-        }
-    }
-    found
+    let nice_value = |thread: std::fs::DirEntry| {
+        // A thread may have exited.
+        let stat = std::fs::read_to_string(thread.path().join("stat")).ok()?;
+        let (name, fields) = stat.split_once('(')?.1.rsplit_once(") ")?;
+        // The 19th field of all; the name is the second.
+        Some((name.to_owned(), fields.split(' ').nth(16)?.parse().ok()?))
+    };
+    threads.flatten().filter_map(nice_value).collect()
 }
 
 #[tokio::test]
-async fn checkpoints_and_backups_let_all_other_threads_go_first() {
-    let member = Member::alone();
+async fn no_thread_runs_below_the_priority_of_the_process() {
+    let tls_url = format!("--listen-metrics-urls=https://127.0.0.1:{}", free_port());
+    let mut member = Member::cluster(1).remove(0).with(&["--auto-tls", &tls_url]);
+    member.start();
     let mut kv = member.kv().await;
     for number in 0..24 {
         let value = vec![number; 1 << 20].into();
@@ -152,17 +147,16 @@ async fn checkpoints_and_backups_let_all_other_threads_go_first() {
     let mut maintenance = member.maintenance().await;
     let stream = maintenance.snapshot(pb::SnapshotRequest {}).await;
     let mut stream = stream.expect("it is legal").into_inner();
-    // The backup waits for who does not go on reading.
+    // The snapshot's thread stays alive while the rest is unread.
     stream.message().await.expect("it serves");
-    // Until then it goes first whenever it has the store's lock.
-    let waits = tokio::time::timeout(PATIENCE, async {
-        while niceness(&member, "backup") != [10] {
-            tokio::task::yield_now().await;
-        }
-    });
-    waits.await.expect("the backup lets others go first");
-    assert_eq!(niceness(&member, "checkpoints"), [10]);
-    for usual in ["consensus", "log", "io-0"] {
-        assert!(niceness(&member, usual)[0] < 10, "{usual}");
+    // Starts a thread of the blocking pool, which also hashes passwords and serves large reads.
+    get(&member.client_address(), "/metrics");
+
+    let own = rustix::process::getpriority_process(None).expect("a thread can read its priority");
+    let threads = nice_values(&member);
+    for expected in ["backup", "checkpoints", "packing", "tls", "tokio"] {
+        let exists = threads.iter().any(|(name, _)| name.starts_with(expected));
+        assert!(exists, "no {expected} thread in {threads:?}");
     }
+    assert!(threads.iter().all(|(_, nice)| *nice <= own), "{threads:?}");
 }

@@ -17,6 +17,14 @@ use crate::process::{Process, quorate};
 /// The line that a member logs when clients can come.
 const READY: &str = "ready to serve client requests";
 
+/// The binary, executed by a shell after the commands in `setup`.
+pub(crate) fn quorate_after(setup: &str) -> Command {
+    let mut shell = Command::new("sh");
+    shell.args(["-ec", &format!("{setup}; exec \"$0\" \"$@\"")]);
+    shell.arg(quorate().get_program());
+    shell
+}
+
 /// A `quorate` process and its directory.
 pub(crate) struct Member {
     pub(crate) name: String,
@@ -24,6 +32,7 @@ pub(crate) struct Member {
     client_port: u16,
     arguments: Vec<String>,
     variables: Vec<(String, String)>,
+    shell_setup: Option<String>,
     directory: TempDir,
     process: Option<Process>,
 }
@@ -101,6 +110,7 @@ impl Member {
             client_port,
             arguments,
             variables: Vec::new(),
+            shell_setup: None,
             directory,
             process: None,
         }
@@ -116,6 +126,12 @@ impl Member {
     /// Adds a variable to the environment of the next start.
     pub(crate) fn with_variable(mut self, name: &str, value: &str) -> Self {
         self.variables.push((name.to_owned(), value.to_owned()));
+        self
+    }
+
+    /// Runs shell commands, such as `ulimit`, in the process before each start.
+    pub(crate) fn after_shell(mut self, setup: &str) -> Self {
+        self.shell_setup = Some(setup.to_owned());
         self
     }
 
@@ -137,7 +153,11 @@ impl Member {
         // After it: a test may name another directory.
         arguments.extend_from_slice(&self.arguments);
         let variables = self.variables.iter().cloned();
-        self.process = Some(Process::spawn(quorate().args(&arguments).envs(variables)));
+        let mut command = self
+            .shell_setup
+            .as_deref()
+            .map_or_else(quorate, quorate_after);
+        self.process = Some(Process::spawn(command.args(&arguments).envs(variables)));
     }
 
     /// Starts the process and waits until it serves.

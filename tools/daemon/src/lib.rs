@@ -7,6 +7,8 @@
 pub mod log;
 #[cfg(not(madsim))]
 pub mod notify;
+#[cfg(not(madsim))]
+pub mod open_files;
 pub mod pages;
 #[cfg(not(madsim))]
 pub mod profile;

@@ -17,11 +17,11 @@ use quorate_daemon::log::{self, LogLevel};
 use quorate_daemon::notify;
 use quorate_etcd_cli::cobra::{Arguments, Flag, Kind};
 use quorate_etcd_cli::go::duration;
-use quorate_net::rt::probe_silent;
-use tokio::net::{TcpListener, TcpStream};
+use quorate_net::rt::{ConnectionLimit, Stream, probe_silent};
+use tokio::net::TcpStream;
 use tracing::{info, warn};
 
-use super::discovery;
+use super::{discovery, listener};
 
 pub(super) const FLAGS: &[Flag] = &[
     Flag::new(
@@ -57,8 +57,6 @@ pub(super) const FLAGS: &[Flag] = &[
 const PORT: u16 = 2379;
 /// What `--retry-delay=0` means.
 const RETRY_DELAY_DEFAULT: Duration = Duration::from_secs(300);
-/// After an accept that failed, most likely since there are no file descriptors left.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Where connections may go.
 #[derive(Debug)]
@@ -141,27 +139,25 @@ fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
 }
 
 async fn serve(listen: &str, remotes: Arc<Remotes>) -> io::Result<()> {
-    let listener = TcpListener::bind(listen).await?;
-    probe_silent(&(&listener).into())?;
+    let listener = listener::bind(listen)?;
+    // Each client also takes a connection to a member. Failing to open it would deactivate them all.
+    let limit = ConnectionLimit::new("client", listener::client_descriptors() / 2);
     let endpoints: Vec<_> = remotes.all.iter().map(|remote| &remote.address).collect();
     info!(endpoints = ?endpoints, "ready to proxy client requests");
     notify::ready();
     tokio::spawn(Arc::clone(&remotes).monitor());
     loop {
-        match listener.accept().await {
-            Ok((client, _)) => {
-                tokio::spawn(carry(client, Arc::clone(&remotes)));
-            }
-            Err(error) => {
-                warn!(%error, "cannot accept a client connection");
-                tokio::time::sleep(ACCEPT_PAUSE).await;
-            }
-        }
+        let (client, _, permit) = limit.accept(&listener).await;
+        let remotes = Arc::clone(&remotes);
+        tokio::spawn(async move {
+            carry(client, remotes).await;
+            drop(permit);
+        });
     }
 }
 
 /// Carries bytes both ways until both sides have ended. A client is let go if there is no endpoint for it.
-async fn carry(mut client: TcpStream, remotes: Arc<Remotes>) {
+async fn carry(mut client: Stream, remotes: Arc<Remotes>) {
     let Some(mut member) = remotes.connect().await else {
         return;
     };

@@ -12,6 +12,7 @@
 mod discovery;
 mod gateway;
 mod grpc;
+mod listener;
 #[cfg(test)]
 #[path = "../../../server/tests/members/name_server.rs"]
 #[expect(dead_code, reason = "tests with real processes want more of it")]

@@ -277,7 +277,7 @@ async fn beside_a_modest_connection_a_busy_one_gets_what_it_has_sent_in_small_pi
         client.write_all(&sent).await.expect("there is room");
         drop(client);
         let stream = quorate_net::rt::Stream::Unix(stream);
-        let mut socket = Coalesced::new(event_loop.clone(), stream, None);
+        let mut socket = Coalesced::new(event_loop.clone(), stream, None, None);
         let read = after_calls(event_loop, 100, async {
             let (mut pieces, mut room) = (Vec::new(), vec![0; 1 << 16]);
             let first = socket.read(&mut room).await.expect("it was sent");

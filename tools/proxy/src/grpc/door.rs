@@ -1,7 +1,6 @@
 //! Where clients come in: the listeners, TLS, and which call goes where.
 
 use std::convert::Infallible;
-use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,16 +16,16 @@ use quorate_net::grpc::etcdserverpb::kv_server::KvServer;
 use quorate_net::grpc::etcdserverpb::lease_server::LeaseServer;
 use quorate_net::grpc::etcdserverpb::watch_server::WatchServer;
 use quorate_net::grpc::messages::FRAME_HEADER_BYTES;
+use quorate_net::half_close::HalfClose;
 use quorate_net::http2::{self, HeaderRoom};
-use quorate_net::rt::probe_silent;
+use quorate_net::rt::{ConnectionLimit, Listener, Stream};
 use quorate_net::tls::ServerTls;
 use quorate_proto::etcdserverpb as pb;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, TcpStream};
 use tonic::Status;
 use tonic::body::Body;
 use tower::Service as _;
-use tracing::{debug, warn};
+use tracing::debug;
 
 use super::cluster::Members;
 use super::kv::KvProxy;
@@ -36,9 +35,6 @@ use super::order::Order;
 use super::pages::Pages;
 use super::upstream::Upstream;
 use super::watch::WatchProxy;
-
-/// After an accept that failed, most likely since there are no file descriptors left.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Everything that is served.
 #[derive(Debug)]
@@ -60,27 +56,25 @@ pub(super) struct House {
 /// Serves all connections, for ever.
 pub(super) async fn serve(
     house: Arc<House>,
-    listener: TcpListener,
+    listener: Listener,
+    limit: ConnectionLimit,
     tls: Option<ServerTls>,
     with_grpc: bool,
 ) {
     loop {
-        match listener.accept().await {
-            Ok((stream, remote)) => {
-                let (house, tls) = (Arc::clone(&house), tls.clone());
-                tokio::spawn(welcome(house, stream, remote, tls, with_grpc));
-            }
-            Err(error) => {
-                warn!(%error, "cannot accept a client connection");
-                tokio::time::sleep(ACCEPT_PAUSE).await;
-            }
-        }
+        let (stream, remote, permit) = limit.accept(&listener).await;
+        let remote = remote.address().expect("the proxy listens on TCP only");
+        let (house, tls) = (Arc::clone(&house), tls.clone());
+        tokio::spawn(async move {
+            welcome(house, stream, remote, tls, with_grpc).await;
+            drop(permit);
+        });
     }
 }
 
 async fn welcome(
     house: Arc<House>,
-    stream: TcpStream,
+    stream: Stream,
     remote: SocketAddr,
     tls: Option<ServerTls>,
     with_grpc: bool,
@@ -121,10 +115,14 @@ where
         .keep_alive_interval(house.keepalive_interval)
         .keep_alive_timeout(house.keepalive_timeout);
     let room = HeaderRoom::default();
+    let half_close = HalfClose::default();
+    let stream = half_close.wrap(stream);
     let service = service_fn(move |mut request| {
+        let guard = half_close.guard(&request);
         let house = Arc::clone(&house);
         let is_admitted = room.admit(&mut request);
         async move {
+            let _guard = guard;
             if !is_admitted {
                 return Ok(http2::refuse_headers(is_grpc(&request)));
             }
@@ -227,11 +225,4 @@ fn unary(message: &pb::MemberListResponse) -> Response<Body> {
         .headers_mut()
         .insert(http::header::CONTENT_TYPE, kind);
     response
-}
-
-/// A listener on an address.
-pub(super) async fn listen(address: &str) -> io::Result<TcpListener> {
-    let listener = TcpListener::bind(address).await?;
-    probe_silent(&(&listener).into())?;
-    Ok(listener)
 }

@@ -36,9 +36,11 @@ use quorate_net::client::{Client, Config, Endpoint, Security};
 use quorate_net::grpc::etcdserverpb::kv_server::KvServer;
 use quorate_net::grpc::etcdserverpb::lease_server::LeaseServer;
 use quorate_net::grpc::etcdserverpb::watch_server::WatchServer;
+use quorate_net::rt::ConnectionLimit;
 use quorate_net::tls::{ClientTls, PeerCertificate, ServerTls, TlsInfo, TlsVersion, self_signed};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
+use tokio::sync::Semaphore;
 use tonic::codec::CompressionEncoding::Gzip;
 use tracing::{info, warn};
 
@@ -56,7 +58,7 @@ use self::order::Order;
 use self::pages::Pages;
 use self::upstream::Upstream;
 use self::watch::WatchProxy;
-use crate::discovery;
+use crate::{discovery, listener};
 
 /// For making one connection to a member.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -87,9 +89,7 @@ async fn serve(values: &Arguments, arguments: &[String]) -> Result<(), String> {
     let listen = values.text("listen-addr");
     let failed = |address: &str, error: std::io::Error| format!("listen tcp {address}: {error}");
     let tls = server_tls(values)?;
-    let listener = door::listen(listen)
-        .await
-        .map_err(|error| failed(listen, error))?;
+    let listener = listener::bind(listen).map_err(|error| failed(listen, error))?;
     info!(address = listen, "listening for gRPC proxy client requests");
     let endpoints = discovery::endpoints(values).await?;
     let house = Arc::new(furnish(values, &endpoints, arguments)?);
@@ -100,12 +100,13 @@ async fn serve(values: &Arguments, arguments: &[String]) -> Result<(), String> {
     if !interval.is_zero() {
         tokio::spawn(house.upstream.clone().follow(interval));
     }
+    // The metrics listener has its own share, so that clients cannot lock out probes.
+    let descriptors = listener::client_descriptors();
+    let metrics_max = descriptors / 32;
     let metrics = values.text("metrics-addr");
     if !metrics.is_empty() {
         let address = metrics.split_once("://").map_or(metrics, |(_, rest)| rest);
-        let listener = door::listen(address)
-            .await
-            .map_err(|error| failed(address, error))?;
+        let listener = listener::bind(address).map_err(|error| failed(address, error))?;
         let is_plain = metrics.starts_with("http://");
         if metrics.starts_with("https://") && tls.is_none() {
             return Err(format!(
@@ -114,7 +115,8 @@ async fn serve(values: &Arguments, arguments: &[String]) -> Result<(), String> {
         }
         let tls = tls.clone().filter(|_| !is_plain);
         info!("gRPC proxy server metrics URL serving");
-        tokio::spawn(door::serve(Arc::clone(&house), listener, tls, false));
+        let limit = ConnectionLimit::new("metrics", metrics_max);
+        tokio::spawn(door::serve(Arc::clone(&house), listener, limit, tls, false));
     }
     if !house.members.prefix.is_empty() {
         let ttl = values.int("resolver-ttl");
@@ -122,7 +124,8 @@ async fn serve(values: &Arguments, arguments: &[String]) -> Result<(), String> {
     }
     info!(address = listen, "started gRPC proxy");
     notify::ready();
-    door::serve(house, listener, tls, true).await;
+    let limit = ConnectionLimit::new("client", descriptors - metrics_max);
+    door::serve(house, listener, limit, tls, true).await;
     Ok(())
 }
 
@@ -222,6 +225,7 @@ fn furnish(
             profiled: values.is_set("enable-pprof").then(|| arguments.to_vec()),
             tls: metrics_tls,
             asked: AtomicUsize::new(0),
+            fetches: Semaphore::new(pages::FETCHES_MAX),
         },
         streams_max: u32::try_from(values.uint("max-concurrent-streams"))
             .unwrap_or(STREAMS_MAX)

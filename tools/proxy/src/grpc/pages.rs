@@ -12,6 +12,7 @@ use quorate_net::page;
 use quorate_net::tls::ClientTls;
 use quorate_proto::etcdserverpb as pb;
 use tokio::net::TcpStream;
+use tokio::sync::Semaphore;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
@@ -26,6 +27,8 @@ const READ_MAX: Duration = Duration::from_secs(1);
 const WATCH_MAX: Duration = Duration::from_secs(3);
 /// How long a member may take for its metrics.
 const METRICS_MAX: Duration = Duration::from_secs(5);
+/// Concurrent fetches of member metrics. Each takes a file descriptor from the reserve.
+pub(super) const FETCHES_MAX: usize = 8;
 /// What is read to see whether anything can be.
 const KEY: &[u8] = b"a";
 
@@ -42,6 +45,8 @@ pub(super) struct Pages {
     pub(super) tls: Option<ClientTls>,
     /// Counts the members that were asked.
     pub(super) asked: AtomicUsize,
+    /// Permits for fetching from members; see [`FETCHES_MAX`].
+    pub(super) fetches: Semaphore,
 }
 
 impl Pages {
@@ -124,6 +129,7 @@ impl Pages {
     ) -> Result<Response<Body>, Box<dyn std::error::Error + Send + Sync>> {
         let (scheme, rest) = endpoint.split_once("://").unwrap_or(("", endpoint));
         let address = rest.trim_end_matches('/');
+        let _permit = self.fetches.acquire().await?;
         let stream = TcpStream::connect(address).await?;
         let page = match &self.tls {
             Some(tls) if scheme != "http" => {

@@ -1,0 +1,74 @@
+//! Divides the process's file descriptors between the listeners and a reserve.
+//!
+//! Each class of listener has its own share, so clients cannot lock out peers or probes. No
+//! listener can use the reserve, which covers WAL segments, checkpoints and outgoing connections.
+
+use quorate_net::peer::limits::CONNECTIONS_MAX;
+
+/// etcd reserves as many.
+const RESERVE_MIN: usize = 150;
+
+/// Covers the WAL segments of a database of 100 GB.
+const RESERVE_MAX: usize = 2048;
+
+/// More scrapers and probes than this are not plausible.
+const METRICS_MAX: usize = 1024;
+
+/// The maximum number of connections for each class of listener.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Budget {
+    pub(super) clients: usize,
+    pub(super) metrics: usize,
+    pub(super) peers: usize,
+}
+
+impl Budget {
+    /// Raises the limit on open files and divides the descriptors that are still free.
+    pub(super) fn of_process() -> Self {
+        #[cfg(not(madsim))]
+        let available = {
+            use quorate_daemon::open_files;
+            open_files::raise_limit().saturating_sub(open_files::count())
+        };
+        #[cfg(madsim)]
+        let available = 1 << 20;
+        Self::new(available)
+    }
+
+    fn new(available: usize) -> Self {
+        let reserve = (available / 4).clamp(RESERVE_MIN, RESERVE_MAX);
+        let reserve = reserve.min(available / 2);
+        let peers = (available / 5).min(CONNECTIONS_MAX);
+        let metrics = (available / 32).min(METRICS_MAX);
+        Self {
+            clients: available - reserve - peers - metrics,
+            metrics,
+            peers,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn listeners_never_get_the_reserve() {
+        for available in (0..20_000).chain([1 << 20, usize::MAX]) {
+            let budget = Budget::new(available);
+            let reserve = available - budget.clients - budget.metrics - budget.peers;
+            assert!(reserve >= RESERVE_MIN.min(available / 2), "{available}");
+            assert!(budget.clients >= available / 4, "{available}");
+        }
+    }
+
+    #[test]
+    fn clients_get_most_of_a_generous_limit() {
+        let shares = |available| {
+            let budget = Budget::new(available);
+            (budget.clients, budget.peers, budget.metrics)
+        };
+        assert_eq!(shares(1024), (532, 204, 32));
+        assert_eq!(shares(65_536), (61_440, 1024, 1024));
+    }
+}
