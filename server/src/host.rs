@@ -241,6 +241,7 @@ mod real {
 
     /// Ends the process.
     pub(crate) fn exit(code: i32) -> ! {
+        quorate_daemon::log::flush();
         std::process::exit(code)
     }
 }

@@ -4,6 +4,8 @@ use std::io::Write as _;
 use std::path::Path;
 use std::process::ExitCode;
 
+use quorate_daemon::log::{flush, print_last_message};
+
 use crate::config::{self, Outcome, Refusal};
 use crate::log::{self, lines};
 use crate::{disk, proxy, run};
@@ -17,9 +19,16 @@ pub fn main() -> ExitCode {
     // A thread that has panicked leaves a member that only looks alive: the whole process ends instead.
     std::panic::set_hook(Box::new(|panic| {
         lines::fatal("panic", panic);
-        eprintln!("{panic}\n{}", std::backtrace::Backtrace::force_capture());
+        let backtrace = std::backtrace::Backtrace::force_capture();
+        print_last_message(format!("{panic}\n{backtrace}\n"));
         std::process::abort();
     }));
+    let code = dispatch();
+    flush();
+    code
+}
+
+fn dispatch() -> ExitCode {
     let arguments: Vec<String> = std::env::args_os()
         .map(|argument| argument.to_string_lossy().into_owned())
         .collect();
@@ -39,7 +48,7 @@ pub fn main() -> ExitCode {
             ExitCode::SUCCESS
         }
         Outcome::Misused(text) => {
-            eprint!("{text}");
+            print_last_message(text);
             ExitCode::from(MISUSED)
         }
         Outcome::Refused(refusal) => refuse(&refusal, &arguments),

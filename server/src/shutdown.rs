@@ -32,13 +32,13 @@ pub(crate) use self::system::Signals;
 
 #[cfg(not(madsim))]
 mod system {
-    use std::process;
     use std::time::{Duration, Instant};
 
     use tokio::signal::unix::{Signal, SignalKind, signal};
     use tracing::{info, warn};
 
     use super::{ECHO_MAX, TOTAL_MAX};
+    use crate::host;
 
     const INTERRUPT: &str = "interrupt";
 
@@ -73,7 +73,7 @@ mod system {
                     let name = self.next().await;
                     if insists(name, since.elapsed()) {
                         warn!(signal = name, "received another signal; ending at once");
-                        process::exit(1);
+                        host::exit(1);
                     }
                     info!(
                         signal = name,
@@ -85,7 +85,7 @@ mod system {
             std::thread::spawn(|| {
                 std::thread::sleep(TOTAL_MAX);
                 warn!("the shutdown takes too long; ending at once");
-                process::exit(1);
+                host::exit(1);
             });
         }
     }

@@ -1,8 +1,14 @@
 //! Where a member's log goes.
 
+use std::io::{BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
-use crate::support::Member;
+use quorate_net::grpc::etcdserverpb::auth_client::AuthClient;
+use quorate_proto::etcdserverpb as pb;
+
+use crate::pages::get;
+use crate::support::{Member, quorate_after};
 
 /// The files in `directory` but `current`.
 fn others(directory: &Path, current: &Path) -> Vec<PathBuf> {
@@ -81,4 +87,94 @@ fn a_log_for_people_and_a_level_reach_every_output() {
         .find(|line| line.ends_with("\tready to serve client requests"))
         .expect("it was ready");
     assert_eq!(ready.split('\t').nth(1), Some("info"), "{ready}");
+}
+
+fn make_fifo(directory: &Path) -> String {
+    let path = directory.join("fifo").display().to_string();
+    assert!(
+        Command::new("mkfifo")
+            .arg(&path)
+            .status()
+            .unwrap()
+            .success()
+    );
+    path
+}
+
+/// Makes the member log more than a pipe and the queue hold, and checks that lines were dropped.
+async fn overflow_log(member: &Member) {
+    let mut auth = AuthClient::new(member.channel().await);
+    let root = || "root".to_owned();
+    let user = pb::AuthUserAddRequest {
+        name: root(),
+        password: root(),
+        ..Default::default()
+    };
+    auth.user_add(user).await.unwrap();
+    let grant = pb::AuthUserGrantRoleRequest {
+        user: root(),
+        role: root(),
+    };
+    auth.user_grant_role(grant).await.unwrap();
+    auth.auth_enable(pb::AuthEnableRequest {}).await.unwrap();
+    // Each failed login is logged with its name.
+    let name = "x".repeat(100_000);
+    let login = pb::AuthenticateRequest {
+        name,
+        password: String::new(),
+    };
+    for _ in 0..40 {
+        auth.authenticate(login.clone()).await.unwrap_err();
+    }
+    let (_, metrics) = get(&member.client_address(), "/metrics");
+    let dropped = metrics
+        .lines()
+        .find_map(|line| line.strip_prefix("quorate_log_dropped_lines_total "));
+    assert_ne!(dropped.expect("the metric exists"), "0");
+}
+
+#[tokio::test]
+async fn a_stalled_stderr_blocks_neither_requests_nor_other_outputs_nor_shutdown() {
+    let directory = tempfile::tempdir().unwrap();
+    // The test reads stdout. Stderr is a pipe that nobody reads.
+    let setup = format!("exec 1>&2 2<>{}", make_fifo(directory.path()));
+    let member = Member::cluster(1).remove(0).after_shell(&setup);
+    let mut member = member.with(&["--log-outputs=stderr,/dev/stdout"]);
+    member.start();
+    overflow_log(&member).await;
+    assert!(member.terminate().success());
+}
+
+#[tokio::test]
+async fn a_fifo_whose_reader_comes_late_is_told_about_dropped_lines() {
+    let directory = tempfile::tempdir().unwrap();
+    let fifo = make_fifo(directory.path());
+    let outputs = format!("--log-outputs=stderr,file://{fifo}");
+    let mut member = Member::cluster(1).remove(0).with(&[&outputs]);
+    member.start();
+    overflow_log(&member).await;
+    let mut lines = BufReader::new(std::fs::File::open(&fifo).unwrap()).lines();
+    assert!(lines.any(|line| line.unwrap().contains("dropped-lines")));
+}
+
+#[test]
+fn a_fatal_error_exits_with_1_if_stderr_is_stalled_closed_or_full() {
+    let directory = tempfile::tempdir().unwrap();
+    let fifo = make_fifo(directory.path());
+    let fill = format!("dd if=/dev/zero of={fifo} oflag=nonblock 2>/dev/null || true");
+    let setups = [
+        format!("exec 2<>{fifo}; {fill}"),
+        format!("exec 3<>{fifo} 2>{fifo} 3<&-"),
+        "exec 2>/dev/full".to_owned(),
+    ];
+    for setup in setups {
+        let commands = [
+            &["--name=a", "--initial-cluster=?"][..],
+            &["gateway", "start", "--listen-addr=?"],
+        ];
+        let children = commands.map(|arguments| quorate_after(&setup).args(arguments).spawn());
+        for child in children {
+            assert_eq!(child.unwrap().wait().unwrap().code(), Some(1), "{setup}");
+        }
+    }
 }

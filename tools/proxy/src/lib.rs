@@ -21,6 +21,7 @@ mod name_server;
 use std::io::Write as _;
 use std::process::ExitCode;
 
+use quorate_daemon::log::print_last_message;
 use quorate_etcd_cli::cobra::{Arguments, Command, Parsed, Program};
 
 /// Runs until the process is ended; all of its arguments come with those that were read.
@@ -66,13 +67,13 @@ pub fn run(arguments: &[String]) -> Option<ExitCode> {
             ExitCode::SUCCESS
         }
         Parsed::Misused { message, usage } => {
-            eprint!("Error: {message}\n{usage}\n{message}");
+            print_last_message(format!("Error: {message}\n{usage}\n{message}"));
             ExitCode::FAILURE
         }
         Parsed::Run(run, values) => match run(&values, arguments) {
             Ok(()) => ExitCode::SUCCESS,
             Err(message) => {
-                eprintln!("{message}");
+                print_last_message(format!("{message}\n"));
                 ExitCode::FAILURE
             }
         },

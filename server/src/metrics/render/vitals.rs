@@ -33,6 +33,13 @@ pub(super) fn write_vitals(vitals: &Vitals, out: &mut Exposition) {
         "The longest wait of the log for its disk in the last minute.",
         vitals.syncs.longest(now).as_secs_f64(),
     );
+    out.number(
+        "quorate_log_dropped_lines_total",
+        Type::Counter,
+        "Log lines dropped because an output was stalled or failing.",
+        &[],
+        quorate_daemon::log::dropped_lines() as f64,
+    );
     for (thread, usage) in vitals.waits.totals() {
         out.number(
             "quorate_processor_wait_seconds_total",

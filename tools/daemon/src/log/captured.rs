@@ -1,11 +1,12 @@
 //! Log lines that a test wants to see.
 
-use super::{LogConfig, Logger, Sink};
+use super::{LogConfig, Logger};
 
 /// The lines of what `work` logs.
 pub fn logged(config: &LogConfig, work: impl FnOnce()) -> Vec<String> {
     let (sender, receiver) = std::sync::mpsc::channel();
-    let logger = Logger::new(config, vec![Sink::Memory(sender)]);
+    let mut logger = Logger::new(config);
+    logger.captured = Some(sender);
     tracing::subscriber::with_default(logger, work);
     receiver.try_iter().collect()
 }

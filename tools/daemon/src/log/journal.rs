@@ -1,7 +1,8 @@
 //! The journal of systemd, by its own protocol: one datagram a line, with fields beside the text.
 //!
-//! Never blocks the member for long and never loses a line: what the journal does not take goes to standard error.
+//! A line that the journal does not accept in time goes to standard error.
 
+use std::cell::RefCell;
 use std::io::{self, Write as _};
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
@@ -20,6 +21,8 @@ pub(super) struct Journal {
     socket: UnixDatagram,
     /// The name that lines are found by: the last part of the binary's path.
     identifier: String,
+    /// Reused, so that a failed allocation can be logged.
+    datagram: RefCell<Vec<u8>>,
 }
 
 impl Journal {
@@ -39,13 +42,15 @@ impl Journal {
         Ok(Self {
             socket,
             identifier: name.to_string_lossy().into_owned(),
+            datagram: RefCell::new(Vec::with_capacity(1024)),
         })
     }
 
     /// Hands a line over.
     pub(super) fn write(&self, line: &Line) -> io::Result<()> {
         let text = line.text.trim_end_matches('\n');
-        let mut fields = Vec::with_capacity(text.len() + 100);
+        let mut fields = self.datagram.borrow_mut();
+        fields.clear();
         append(&mut fields, "PRIORITY", priority(line.level));
         append(&mut fields, "MESSAGE", text);
         let package = line

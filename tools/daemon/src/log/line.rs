@@ -2,7 +2,7 @@
 
 use std::fmt::{self, Write as _};
 
-use jiff::ZonedDateTime;
+use jiff::{Timestamp, ZonedDateTime};
 use tracing::Event;
 use tracing::field::{Field, Visit};
 
@@ -24,6 +24,7 @@ fn text_of(time: &ZonedDateTime) -> String {
 }
 
 /// A line, and what an output may want to know of it.
+#[derive(Clone)]
 pub(super) struct Line {
     /// All of it, with its newline.
     pub(super) text: String,
@@ -31,6 +32,78 @@ pub(super) struct Line {
     pub(super) level: &'static str,
     /// File and line of the source.
     pub(super) caller: String,
+}
+
+impl Line {
+    pub(super) fn is_fatal(&self) -> bool {
+        self.level == "fatal"
+    }
+
+    /// Formats a line of the logger itself, with one field. `message` must need no escaping, and
+    /// `value` must be JSON.
+    fn fill(
+        mut self,
+        time: impl fmt::Display,
+        message: &str,
+        (name, value): (&str, &str),
+        console: bool,
+    ) -> Self {
+        let Self {
+            text,
+            level,
+            caller,
+        } = &mut self;
+        let written = if console {
+            writeln!(
+                text,
+                "{time}\t{level}\t{caller}\t{message}\t{{\"{name}\": {value}}}"
+            )
+        } else {
+            writeln!(
+                text,
+                r#"{{"level":"{level}","ts":"{time}","caller":"{caller}","msg":"{message}","{name}":{value}}}"#
+            )
+        };
+        written.expect("writing to a string cannot fail");
+        self
+    }
+}
+
+/// An empty fatal line with enough capacity for [`out_of_memory`].
+pub(super) fn spare() -> Line {
+    Line {
+        text: String::with_capacity(512),
+        level: "fatal",
+        caller: caller(file!(), line!()),
+    }
+}
+
+/// Fills `spare` without allocating. The time is UTC, because a time zone lookup may allocate.
+pub(super) fn out_of_memory(spare: Line, console: bool) -> Line {
+    let message = "out of memory: an allocation failed";
+    let remedy = r#""raise the memory limit (ulimit -d, ulimit -v) or add memory""#;
+    let time = Timestamp::now();
+    spare.fill(
+        format_args!("{time:.6}"),
+        message,
+        ("remedy", remedy),
+        console,
+    )
+}
+
+/// The line that reports `count` dropped lines.
+pub(super) fn dropped(count: u64, console: bool) -> Line {
+    let message = "dropped log lines because this output was stalled or failing";
+    let line = Line {
+        level: "warn",
+        ..spare()
+    };
+    line.fill(
+        timestamp(),
+        message,
+        ("dropped-lines", &count.to_string()),
+        console,
+    )
 }
 
 /// The line of `event`.

@@ -1,7 +1,8 @@
 //! Log lines in etcd's shape, so that what reads etcd's logs reads ours.
 //!
-//! Owns the process-wide receiver of `tracing` events. Never used on a hot path: a line is formatted, and written with
-//! one call, while a lock is held. Spans are not looked at.
+//! Owns the process-wide receiver of `tracing` events. A line is formatted by the caller and
+//! written by one thread per output, so logging never blocks. Call [`flush`] before the process
+//! exits; fatal lines flush by themselves. Spans are not looked at.
 //!
 //! ```text
 //! {"level":"info","ts":"2026-08-20T15:13:15.123456+0100","caller":"log/lines.rs:42","msg":"…","field":…}
@@ -16,12 +17,15 @@ mod config;
 mod journal;
 mod line;
 mod lines;
+mod queue;
 mod rotation;
+mod sink;
+mod whole_lines;
 
-use std::fs::{File, OpenOptions};
-use std::io::{self, Write};
-use std::path::Path;
-use std::sync::{Mutex, PoisonError};
+use std::io::{self, Write as _};
+use std::sync::mpsc::{self, Sender};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
 
 use tracing::span::{Attributes, Id, Record};
 use tracing::subscriber::{Interest, Subscriber};
@@ -29,13 +33,22 @@ use tracing::{Event, Level, Metadata};
 
 pub use self::config::{LogConfig, LogLevel, LogOutput, Rotation};
 pub use self::lines::running;
+pub use self::queue::dropped_lines;
 
-use self::journal::Journal;
-use self::line::Line;
-use self::rotation::RotatingFile;
+use self::queue::Queue;
+use self::sink::Sink;
 
 /// The target of events that tell why the process ends.
 pub const FATAL: &str = "fatal";
+
+/// How long a flush waits for a stalled output.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How much longer it waits for a fatal line, after dropping the lines in front of it.
+const FATAL_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The queues of the logger that [`init`] installed.
+static QUEUES: OnceLock<Vec<Arc<Queue>>> = OnceLock::new();
 
 /// Sends this process's log lines where `config` says, from now on.
 ///
@@ -43,7 +56,50 @@ pub const FATAL: &str = "fatal";
 /// When an output cannot be opened, or a receiver was installed before.
 pub fn init(config: &LogConfig) -> Result<(), String> {
     let logger = Logger::open(config)?;
-    tracing::subscriber::set_global_default(logger).map_err(|error| error.to_string())
+    let queues = logger.queues.clone();
+    tracing::subscriber::set_global_default(logger).map_err(|error| error.to_string())?;
+    QUEUES.get_or_init(|| queues);
+    Ok(())
+}
+
+/// Waits until all lines are written, but no more than a few seconds. Does not allocate.
+pub fn flush() {
+    flush_queues(QUEUES.get().map_or(&[], Vec::as_slice));
+}
+
+/// Logs that an allocation failed and flushes, without allocating.
+pub fn out_of_memory() {
+    for queue in QUEUES.get().into_iter().flatten() {
+        queue.push_out_of_memory();
+    }
+    flush();
+}
+
+/// Prints to stderr just before the process exits. Unlike `eprint!`, this neither hangs on a
+/// stalled reader nor panics on a closed pipe.
+pub fn print_last_message(text: String) {
+    flush();
+    let (done, finished) = mpsc::channel();
+    let print = move || done.send(io::stderr().write_all(text.as_bytes()));
+    if std::thread::Builder::new().spawn(print).is_ok() {
+        let _ = finished.recv_timeout(FLUSH_TIMEOUT);
+    }
+}
+
+fn flush_queues(queues: &[Arc<Queue>]) {
+    let deadline = Instant::now() + FLUSH_TIMEOUT;
+    for queue in queues {
+        queue.wait_until_written(deadline);
+    }
+    let mut has_fatal = false;
+    for queue in queues {
+        has_fatal |= queue.skip_to_fatal();
+    }
+    if has_fatal {
+        for queue in queues {
+            queue.wait_until_written(deadline + FATAL_TIMEOUT);
+        }
+    }
 }
 
 /// The same for a process that is no member: lines go to stderr, and the first says how it was called.
@@ -66,63 +122,26 @@ struct Logger {
     /// Whether events without [`FATAL`] are dropped.
     fatal_only: bool,
     console: bool,
-    sinks: Mutex<Vec<Sink>>,
-}
-
-enum Sink {
-    Stderr,
-    Stdout,
-    Journal(Journal),
-    File(File),
-    RotatingFile(RotatingFile),
+    queues: Vec<Arc<Queue>>,
     /// See [`captured`].
-    Memory(std::sync::mpsc::Sender<String>),
-}
-
-impl Sink {
-    fn open(path: &Path, rotation: Option<Rotation>) -> io::Result<Self> {
-        if let Some(rotation) = rotation {
-            return RotatingFile::open(path, rotation).map(Self::RotatingFile);
-        }
-        let file = OpenOptions::new().create(true).append(true).open(path)?;
-        Ok(Self::File(file))
-    }
-
-    /// A line that cannot be written is lost: there is nowhere to say so.
-    fn write(&mut self, line: &Line) {
-        let bytes = line.text.as_bytes();
-        let _lost = match self {
-            Self::Stderr => io::stderr().lock().write_all(bytes),
-            Self::Stdout => io::stdout().lock().write_all(bytes),
-            Self::Journal(journal) => journal.write(line),
-            Self::File(file) => file.write_all(bytes),
-            Self::RotatingFile(file) => file.write(bytes),
-            Self::Memory(lines) => lines.send(line.text.clone()).map_err(io::Error::other),
-        };
-    }
+    captured: Option<Sender<String>>,
 }
 
 impl Logger {
     fn open(config: &LogConfig) -> Result<Self, String> {
-        let mut sinks = Vec::new();
+        let mut logger = Self::new(config);
         for output in &config.outputs {
-            sinks.push(match output {
-                LogOutput::Stderr => Sink::Stderr,
-                LogOutput::Stdout => Sink::Stdout,
-                LogOutput::Journal => Sink::Journal(
-                    Journal::open()
-                        .map_err(|error| format!("can't find journal (dial unixgram {error})"))?,
-                ),
-                LogOutput::File(path) => Sink::open(path, config.rotation).map_err(|error| {
-                    let path = path.display().to_string();
-                    format!("open sink {path:?}: open {path}: {error}")
-                })?,
-            });
+            let mut sink = Sink::open(output, config.rotation)?;
+            let queue = Queue::start(config.console, move |line| sink.write(line));
+            let queue =
+                queue.map_err(|error| format!("cannot start a log writer thread: {error}"))?;
+            logger.queues.push(queue);
         }
-        Ok(Self::new(config, sinks))
+        Ok(logger)
     }
 
-    fn new(config: &LogConfig, sinks: Vec<Sink>) -> Self {
+    /// A logger without outputs.
+    fn new(config: &LogConfig) -> Self {
         let level = match config.level {
             LogLevel::Debug => Level::DEBUG,
             LogLevel::Info => Level::INFO,
@@ -134,7 +153,8 @@ impl Logger {
             level,
             fatal_only,
             console: config.console,
-            sinks: Mutex::new(sinks),
+            queues: Vec::new(),
+            captured: None,
         }
     }
 
@@ -148,6 +168,15 @@ impl Logger {
             self.level.min(Level::WARN)
         };
         metadata.is_event() && *metadata.level() <= level && (!self.fatal_only || target == FATAL)
+    }
+}
+
+impl Drop for Logger {
+    fn drop(&mut self) {
+        flush_queues(&self.queues);
+        for queue in &self.queues {
+            queue.close();
+        }
     }
 }
 
@@ -178,9 +207,14 @@ impl Subscriber for Logger {
 
     fn event(&self, event: &Event<'_>) {
         let line = line::format(event, &line::timestamp(), self.console);
-        let mut sinks = self.sinks.lock().unwrap_or_else(PoisonError::into_inner);
-        for sink in sinks.iter_mut() {
-            sink.write(&line);
+        for queue in &self.queues {
+            queue.push(line.clone());
+        }
+        if line.is_fatal() {
+            flush_queues(&self.queues);
+        }
+        if let Some(captured) = &self.captured {
+            let _ = captured.send(line.text);
         }
     }
 

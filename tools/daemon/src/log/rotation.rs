@@ -11,7 +11,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, Metadata, OpenOptions};
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{SyncSender, sync_channel};
@@ -23,6 +23,7 @@ use jiff::tz::TimeZone;
 use jiff::{SignedDuration, ToSpan, ZonedDateTime};
 
 use super::Rotation;
+use super::whole_lines::WholeLines;
 
 /// Of a first file; later ones have the mode of the one before.
 const FILE_MODE: u32 = 0o600;
@@ -32,7 +33,7 @@ const COMPRESSED: &str = ".gz";
 /// The current file.
 pub(super) struct RotatingFile {
     place: Place,
-    file: File,
+    file: WholeLines<File>,
     /// How long the file is.
     bytes: u64,
     /// Wakes the thread that looks after the old files, which ends with this.
@@ -76,7 +77,7 @@ impl RotatingFile {
         let _first_look = tidier.try_send(());
         Ok(Self {
             place,
-            file,
+            file: WholeLines::new(file),
             bytes,
             tidier,
         })
@@ -89,13 +90,13 @@ impl RotatingFile {
             // If that fails there is still the old file.
             let _ = self.rotate();
         }
-        self.file.write_all(line)?;
+        self.file.write(line)?;
         self.bytes += bytes;
         Ok(())
     }
 
     fn rotate(&mut self) -> io::Result<()> {
-        let old = self.file.metadata()?;
+        let old = self.file.writer.metadata()?;
         let kept = self.place.free_name(self.place.now())?;
         match fs::rename(&self.place.path, &kept) {
             // Another process has moved it away.
@@ -103,7 +104,7 @@ impl RotatingFile {
             renamed => renamed?,
         }
         match create_like(&self.place.path, &old) {
-            Ok(file) => self.file = file,
+            Ok(file) => self.file = WholeLines::new(file),
             Err(error) => {
                 let _ = fs::rename(&kept, &self.place.path);
                 return Err(error);

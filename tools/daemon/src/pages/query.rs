@@ -15,7 +15,7 @@ pub fn values(query: Option<&str>, name: &str) -> Vec<String> {
 }
 
 /// The text with `+` and `%41` resolved; none if it is not well formed, which drops the pair.
-fn decoded(text: &str) -> Option<String> {
+pub(crate) fn decoded(text: &str) -> Option<String> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.bytes();
     while let Some(byte) = rest.next() {

@@ -78,6 +78,9 @@ impl Metrics {
             help,
             self.watchers_coalesced.value(),
         );
-        text
+        let name = "quorate_log_dropped_lines_total";
+        let help = "Log lines dropped because an output was stalled or failing.";
+        let value = quorate_daemon::log::dropped_lines();
+        text + &format!("# HELP {name} {help}\n# TYPE {name} counter\n{name} {value}\n")
     }
 }
