@@ -1,14 +1,19 @@
+//! The interface to mimalloc: its settings under rlimits, failed allocations, and free memory.
+//!
 //! Memory that a thread has no use for any more goes back to the operating system when the thread rests.
 //!
 //! The allocator keeps what is free for the next allocation, and each thread has pages of its own: what others free in
 //! them it finds when it allocates again. Without clients it hardly does, so that a member would hold for ever what its
 //! last busy moment took.
 
+use std::ffi::{CStr, c_char, c_int, c_long, c_void};
 use std::fs;
+use std::sync::Once;
 use std::time::{Duration, Instant};
 
 // The program's allocator, with what this file calls of it.
 use mimalloc as _;
+use rustix::process::{Resource, getrlimit};
 
 /// How often a thread is looked at.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -19,9 +24,77 @@ const RESTING: Duration = Duration::from_millis(10);
 /// To collect costs a millisecond or a few: not for less work than this.
 const WORTH: Duration = Duration::from_millis(50);
 
+/// `mi_option_arena_reserve` of `mimalloc.h`: the KiB of address space that are reserved at a time.
+const OPTION_ARENA_RESERVE: c_int = 23;
+
+/// The default of 1 GiB can leave nothing for stacks and mapped files.
+const LIMITED_ARENA_KIB: c_long = 32 << 10;
+
+/// Several times the length of mimalloc's statistics as JSON.
+const STATISTICS_BYTES: usize = 64 << 10;
+
 unsafe extern "C" {
     /// Gives back all free pages of the calling thread; with any other allocator it has none.
     safe fn mi_collect(force: bool);
+    fn mi_option_set_default(option: c_int, value: c_long);
+    fn mi_register_error(handler: extern "C" fn(c_int, *mut c_void), argument: *mut c_void);
+    fn mi_stats_get_json(size: usize, buffer: *mut c_char) -> *mut c_char;
+}
+
+/// The Rust runtime allocates before `main`, and that reserves the first arena.
+#[used]
+#[cfg_attr(target_os = "linux", unsafe(link_section = ".init_array"))]
+static BEFORE_MAIN: extern "C" fn() = adapt_to_rlimits;
+
+/// Rlimits count reserved address space, so allocators must reserve it sparingly.
+extern "C" fn adapt_to_rlimits() {
+    let is_limited = |resource| getrlimit(resource).current.is_some();
+    if is_limited(Resource::Data) || is_limited(Resource::As) {
+        // SAFETY: The call takes only numbers, and no other thread exists yet.
+        unsafe { mi_option_set_default(OPTION_ARENA_RESERVE, LIMITED_ARENA_KIB) };
+    }
+    // glibc reserves 64 MiB for each thread that calls its `malloc`.
+    #[cfg(target_env = "gnu")]
+    if is_limited(Resource::As) {
+        // SAFETY: The call takes only numbers.
+        unsafe { libc::mallopt(libc::M_ARENA_MAX, 1) };
+    }
+}
+
+/// From now on a failed allocation logs a fatal line before the process aborts.
+pub(crate) fn log_failures() {
+    // SAFETY: The handler has the expected signature and ignores the argument.
+    unsafe { mi_register_error(on_error, std::ptr::null_mut()) };
+}
+
+/// Aborts here, because Rust's own handler bypasses the log outputs and hangs on a stalled stderr.
+extern "C" fn on_error(code: c_int, _: *mut c_void) {
+    static LOGGED: Once = Once::new();
+    if code == libc::ENOMEM {
+        // Other threads that fail meanwhile wait here until the line is flushed.
+        LOGGED.call_once(quorate_daemon::log::out_of_memory);
+        std::process::abort();
+    }
+}
+
+/// The address space that the allocator has reserved, whether it is in use or free.
+pub(crate) fn reserved_bytes() -> Option<u64> {
+    let mut buffer = vec![0_u8; STATISTICS_BYTES];
+    // SAFETY: mimalloc writes at most `buffer.len()` bytes and does not keep the pointer.
+    unsafe { mi_stats_get_json(buffer.len(), buffer.as_mut_ptr().cast()) };
+    let json = CStr::from_bytes_until_nul(&buffer).ok()?.to_str().ok()?;
+    // Parses only this object: the whole text is long, and this runs up to 20 times a second.
+    let reserved = json
+        .split_once("\"reserved\":")?
+        .1
+        .split_inclusive('}')
+        .next()?;
+    serde_json::from_str::<serde_json::Value>(reserved).ok()?["current"].as_u64()
+}
+
+/// Returns free pages to the kernel now, instead of after the allocator's delay.
+pub(crate) fn release_free_memory() {
+    mi_collect(true);
 }
 
 /// What is known of the work of one thread.
@@ -104,6 +177,16 @@ mod tests {
         assert!(!begins(910), "it rests already");
         assert!((1..5).all(|look| !begins(910 + 9 * look)));
         assert!(begins(955), "little by little it has worked again");
+    }
+
+    /// Pins the format of the statistics, which a new mimalloc may change.
+    #[test]
+    fn mimalloc_reports_its_reserved_bytes() {
+        unsafe extern "C" {
+            safe fn mi_malloc(size: usize) -> *mut c_void;
+        }
+        assert!(!mi_malloc(1 << 20).is_null());
+        assert!(reserved_bytes() >= Some(1 << 20));
     }
 
     #[test]

@@ -75,7 +75,7 @@ impl Member for Seen<'_> {
 }
 
 /// All keys that exist; counting them costs a walk down the index, whatever their number.
-fn key_count(state: &ServerState) -> Option<u64> {
+pub(crate) fn key_count(state: &ServerState) -> Option<u64> {
     let everything = pb::RangeRequest {
         key: Bytes::from_static(b"\0"),
         range_end: Bytes::from_static(b"\0"),

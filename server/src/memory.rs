@@ -1,7 +1,13 @@
-//! Keeps the member's memory from being swapped out, for `--memory-mlock`.
+//! Memory limits. `monitor` rejects writes before a cgroup limit or an rlimit is reached. This file
+//! keeps the member's memory from being swapped out, for `--memory-mlock`.
 //!
 //! Pages are kept once they were touched: what is only reserved (stacks, heaps that may grow) costs nothing. The data
 //! grow, and an allocation beyond a limit of locked memory ends the process, so that a limit is refused at the start.
+
+mod cgroup;
+mod limits;
+pub(crate) mod monitor;
+mod policy;
 
 use std::fs;
 

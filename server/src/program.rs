@@ -8,7 +8,7 @@ use quorate_daemon::log::{flush, print_last_message};
 
 use crate::config::{self, Outcome, Refusal};
 use crate::log::{self, lines};
-use crate::{disk, proxy, run};
+use crate::{allocator, disk, proxy, run};
 
 /// The exit code of a misused command line.
 const MISUSED: u8 = 2;
@@ -16,6 +16,7 @@ const MISUSED: u8 = 2;
 /// Runs the program with this process's arguments and environment. A panic on any thread ends the process.
 #[must_use]
 pub fn main() -> ExitCode {
+    allocator::log_failures();
     // A thread that has panicked leaves a member that only looks alive: the whole process ends instead.
     std::panic::set_hook(Box::new(|panic| {
         lines::fatal("panic", panic);

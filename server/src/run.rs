@@ -35,6 +35,8 @@ use crate::io::{IoThread, Traffic};
 use crate::log::lines;
 pub use crate::member::Tuning;
 use crate::member::{Launch, Member, PeerSide};
+#[cfg(not(madsim))]
+use crate::memory::monitor;
 use crate::peer_security;
 use crate::shutdown::{self, Signals};
 pub use crate::start_error::StartError;
@@ -54,6 +56,7 @@ pub fn run(config: &Config, arguments: &[String]) -> Result<(), StartError> {
     if config.memory_mlock {
         crate::memory::lock().map_err(StartError::Memory)?;
     }
+    monitor::warn_if_quota_cannot_fit(config.quota_bytes);
     runtime.block_on(async {
         let listeners = Listeners::bind(config).await?;
         let vitals = Arc::default();
@@ -151,6 +154,8 @@ async fn run_on<D: SharedDisk>(
         },
         &ended,
     )?;
+    #[cfg(not(madsim))]
+    monitor::start(&member.event_loop, &config.data_dir)?;
     let serving = async {
         let entries = member.io.iter().map(IoThread::entry).collect();
         #[cfg(not(madsim))]

@@ -60,6 +60,8 @@ pub(crate) use self::kv::compact_here;
 use self::measure::Call;
 use self::newer::Told;
 #[cfg(not(madsim))]
+pub(crate) use self::quota::set_no_space_alarm;
+#[cfg(not(madsim))]
 pub(crate) use self::snapshot::make_image;
 use crate::event_loop::EventLoop;
 use crate::rpc::Rpc;

@@ -1,33 +1,45 @@
 //! The quota, before a request is proposed: one that does not fit raises the alarm and is refused, as in etcd.
 //!
-//! What was on its way already is looked at again when it is applied.
+//! What was on its way already is looked at again when it is applied. A member near its
+//! memory limit rejects the same requests with the same error; `memory::monitor` raises that alarm.
 
 use quorate_core::error::RequestError;
 use quorate_core::request::fits_quota;
 use quorate_proto::etcdserverpb as pb;
+use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use tonic::Status;
 
 use super::caller::Caller;
 use super::propose::propose;
 use super::status;
+use crate::event_loop::EventLoop;
 
 /// Refuses a request of this cost if it does not fit.
 pub(super) async fn check(caller: &Caller, cost_bytes: u64) -> Result<(), Status> {
     // Almost every request fits: nothing is shared with other threads for it but a number that is read.
     let state = caller.state();
     let fits = fits_quota(state.size_bytes(), cost_bytes, state.limits.quota_bytes);
-    if fits {
-        return Ok(());
+    if !fits {
+        // The request is refused whether or not the others have heard of it.
+        let _ = set_no_space_alarm(caller.event_loop(), AlarmAction::Activate).await;
+        return Err(status(&RequestError::NoSpace));
     }
+    if cost_bytes > 0 && state.metrics.vitals.memory.is_full() {
+        return Err(status(&RequestError::NoSpace));
+    }
+    Ok(())
+}
+
+/// Raises or clears this member's NOSPACE alarm, and waits until that is applied.
+pub(crate) async fn set_no_space_alarm(
+    event_loop: &EventLoop,
+    action: AlarmAction,
+) -> Result<(), Status> {
     let alarm = pb::AlarmRequest {
-        action: pb::alarm_request::AlarmAction::Activate.into(),
-        member_id: state.member.0,
+        action: action.into(),
+        member_id: event_loop.state().member.0,
         alarm: pb::AlarmType::Nospace.into(),
     };
-    // The request is refused whether or not the others have heard of it.
-    let _ = propose(&Caller::nobody(caller.event_loop()), |internal| {
-        internal.alarm = Some(alarm);
-    })
-    .await;
-    Err(status(&RequestError::NoSpace))
+    let fill = |internal: &mut pb::InternalRaftRequest| internal.alarm = Some(alarm);
+    propose(&Caller::nobody(event_loop), fill).await.map(drop)
 }

@@ -8,8 +8,9 @@
 //!                        at a scrape:  metrics  ──► the same as numbers
 //! ```
 //!
-//! Nothing here changes what the member does.
+//! Only the memory sample changes what the member does: the write path reads it.
 
+mod memory;
 mod processor;
 mod start;
 mod syncs;
@@ -36,6 +37,7 @@ pub struct Vitals {
     pub syncs: Syncs,
     /// Its threads that all clients wait for.
     pub waits: Waits,
+    pub(crate) memory: memory::Memory,
     certificates: Mutex<Vec<Certificate>>,
 }
 

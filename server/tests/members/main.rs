@@ -25,6 +25,7 @@ mod lending;
 mod listeners;
 mod log_entries;
 mod logs;
+mod memory_limit;
 mod monitoring;
 mod name_server;
 mod one_member;

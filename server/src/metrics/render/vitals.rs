@@ -33,6 +33,16 @@ pub(super) fn write_vitals(vitals: &Vitals, out: &mut Exposition) {
         "The longest wait of the log for its disk in the last minute.",
         vitals.syncs.longest(now).as_secs_f64(),
     );
+    out.gauge(
+        "quorate_memory_used_bytes",
+        "Memory that counts against the tightest cgroup limit or rlimit; 0 without a limit.",
+        vitals.memory.used_bytes() as f64,
+    );
+    out.gauge(
+        "quorate_memory_threshold_bytes",
+        "Memory usage at which writes are rejected; 0 without a limit.",
+        vitals.memory.threshold_bytes() as f64,
+    );
     out.number(
         "quorate_log_dropped_lines_total",
         Type::Counter,

@@ -1,0 +1,64 @@
+//! Samples the process's memory usage under its cgroup limits and rlimits.
+//!
+//! Limits are read again for each sample, because they can change while the member runs.
+
+use std::fs;
+
+use rustix::process::{Resource, getrlimit};
+
+use super::cgroup::{Cgroups, field};
+use super::policy::Sample;
+use crate::allocator;
+
+/// Heap that is allocated but not resident, in partly used allocator pages. Rlimits count it. About
+/// 65 MiB were measured with two IO threads.
+const UNTOUCHED_HEAP_BYTES: u64 = 96 << 20;
+
+/// Address space that a restart needs per byte of data. It maps the WAL, and three times the
+/// checkpoint, whose file is larger than the data.
+const MAPPED_PER_DATA_BYTE: u64 = 5;
+
+/// The source of samples.
+#[derive(Debug)]
+pub(super) struct Limits {
+    cgroups: Cgroups,
+}
+
+impl Limits {
+    pub(super) fn new() -> Self {
+        let cgroups = Cgroups::new(&read("/proc/self/mountinfo"));
+        Self { cgroups }
+    }
+
+    /// The tightest limit, if there is any. `database_bytes` is the size that the quota counts.
+    pub(super) fn sample(&self, database_bytes: u64, keys: u64) -> Option<Sample> {
+        let status = read("/proc/self/status");
+        let bytes = |name| field(&status, name).map(|kibibytes| kibibytes << 10);
+        let resident = bytes("RssAnon:")?;
+        let mut samples = self.cgroups.samples(&read("/proc/self/cgroup"), resident);
+        let heap = resident + bytes("VmSwap:").unwrap_or(0);
+        let maps = MAPPED_PER_DATA_BYTE * database_bytes;
+        for (source, resource, counter, used_bytes) in [
+            ("RLIMIT_DATA", Resource::Data, "VmData:", heap),
+            ("RLIMIT_AS", Resource::As, "VmSize:", heap + maps),
+        ] {
+            if let Some(limit_bytes) = getrlimit(resource).current {
+                // The kernel counts all that the allocator has reserved, even if it is free again.
+                let reserved = allocator::reserved_bytes().unwrap_or(heap);
+                let overhead_bytes =
+                    bytes(counter)?.saturating_sub(reserved) + UNTOUCHED_HEAP_BYTES;
+                samples.push(Sample {
+                    source,
+                    limit_bytes,
+                    overhead_bytes,
+                    used_bytes,
+                });
+            }
+        }
+        Sample::tightest(samples.into_iter().map(|it| it.reserving_tombstones(keys)))
+    }
+}
+
+fn read(path: &str) -> String {
+    String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned()
+}

@@ -1,0 +1,184 @@
+//! Rejects writes before the member reaches a memory limit.
+//!
+//! A thread samples usage and sets a flag that the write path reads. A task raises the NOSPACE
+//! alarm, which also stops writes that arrive through other members, and clears it when memory has
+//! been freed. Sampling never waits for consensus.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use std::{fs, io, thread};
+
+use quorate_core::request::fits_quota;
+use quorate_proto::etcdserverpb as pb;
+use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
+use tokio::sync::Notify;
+use tokio::time::timeout;
+use tracing::{debug, info, warn};
+
+use super::limits::Limits;
+use super::policy::{Action, Alarm, Policy, Sample};
+use crate::allocator;
+use crate::event_loop::EventLoop;
+use crate::gauges::key_count;
+use crate::services::set_no_space_alarm;
+use crate::state::ServerState;
+
+/// Exists in the data directory while the alarm is raised for lack of memory. The alarm survives a
+/// restart, and nothing in it says why it was raised.
+const MARKER: &str = "member/memory-alarm";
+
+/// How soon a failed alarm proposal is retried, or a disarmed alarm is raised again.
+const ALARM_INTERVAL: Duration = Duration::from_millis(200);
+
+/// How often free memory is returned to the kernel while writes are rejected.
+const RELEASE_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Warns if a memory limit will stop writes before the quota does.
+pub(crate) fn warn_if_quota_cannot_fit(quota_bytes: i64) {
+    let sample = Limits::new().sample(0, 0);
+    if let Some(sample) = sample.filter(|sample| !sample.fits_quota(quota_bytes)) {
+        warn!(
+            limit = sample.source,
+            "limit-bytes" = sample.limit_bytes,
+            "quota-backend-bytes" = quota_bytes,
+            remedy = "raise the memory limit or lower --quota-backend-bytes; see quorateutl sizing",
+            "the quota may not fit in the memory limit; writes will be rejected when memory runs low"
+        );
+    }
+}
+
+/// Takes the first sample, and monitors memory for as long as the member runs.
+pub(crate) fn start(event_loop: &EventLoop, data_dir: &Path) -> io::Result<()> {
+    let changed = Arc::new(Notify::new());
+    let mut sampler = Sampler {
+        limits: Limits::new(),
+        policy: Policy::default(),
+        last_release: Instant::now(),
+        changed: Arc::clone(&changed),
+    };
+    let mut interval = sampler.step(event_loop.state());
+    let state = Arc::downgrade(event_loop.state());
+    thread::Builder::new()
+        .name("memory".to_owned())
+        .spawn(move || {
+            loop {
+                thread::sleep(interval);
+                let Some(state) = state.upgrade() else { return };
+                interval = sampler.step(&state);
+            }
+        })?;
+    tokio::spawn(maintain_alarm(
+        event_loop.clone(),
+        data_dir.join(MARKER),
+        changed,
+    ));
+    Ok(())
+}
+
+struct Sampler {
+    limits: Limits,
+    policy: Policy,
+    last_release: Instant,
+    changed: Arc<Notify>,
+}
+
+impl Sampler {
+    /// Takes a sample and publishes the decision. Returns the time until the next one.
+    fn step(&mut self, state: &ServerState) -> Duration {
+        let was_full = self.policy.is_full();
+        if was_full && self.last_release.elapsed() >= RELEASE_INTERVAL {
+            self.last_release = Instant::now();
+            allocator::release_free_memory();
+        }
+        let data_bytes = state.size_bytes();
+        let sample = self
+            .limits
+            .sample(data_bytes, key_count(state).unwrap_or(0));
+        let interval = self.policy.observe(sample, data_bytes);
+        let is_full = self.policy.is_full();
+        let (used, threshold) = sample.map_or((0, 0), |it| (it.used_bytes, it.threshold_bytes()));
+        state.metrics.vitals.memory.set(used, threshold, is_full);
+        if is_full != was_full {
+            log_change(sample.filter(|_| is_full));
+            self.changed.notify_one();
+        }
+        interval
+    }
+}
+
+fn log_change(exceeded: Option<Sample>) {
+    match exceeded {
+        Some(sample) => warn!(
+            limit = sample.source,
+            "limit-bytes" = sample.limit_bytes,
+            "overhead-bytes" = sample.overhead_bytes,
+            "used-bytes" = sample.used_bytes,
+            "threshold-bytes" = sample.threshold_bytes(),
+            remedy = "delete keys and compact, or raise the memory limit; writes then resume",
+            "memory is near its limit; rejecting writes and raising the NOSPACE alarm"
+        ),
+        None => info!("memory is available again; accepting writes"),
+    }
+}
+
+async fn maintain_alarm(event_loop: EventLoop, marker: PathBuf, changed: Arc<Notify>) {
+    let state = event_loop.state();
+    let own_alarm = pb::AlarmMember {
+        member_id: state.member.0,
+        alarm: pb::AlarmType::Nospace.into(),
+    };
+    let mut is_owned = marker.exists();
+    loop {
+        let alarm = Alarm {
+            is_memory_full: state.metrics.vitals.memory.is_full(),
+            is_over_quota: !fits_quota(state.size_bytes(), 1, state.limits.quota_bytes),
+            is_active: state.status().alarms.contains(&own_alarm),
+            is_owned,
+        };
+        // Until it has caught up, a restarted member may not see an alarm raised for the quota.
+        let action = alarm.action().filter(|_| state.status().is_published);
+        is_owned = match action {
+            None => is_owned,
+            Some(Action::Raise) => {
+                set_marker(&marker, true);
+                propose(&event_loop, AlarmAction::Activate).await;
+                true
+            }
+            Some(Action::Clear) if !propose(&event_loop, AlarmAction::Deactivate).await => true,
+            Some(Action::Clear | Action::Disown) => {
+                set_marker(&marker, false);
+                false
+            }
+        };
+        if is_owned || alarm.is_memory_full {
+            let _ = timeout(ALARM_INTERVAL, changed.notified()).await;
+        } else {
+            changed.notified().await;
+        }
+    }
+}
+
+/// Returns whether the change was applied.
+async fn propose(event_loop: &EventLoop, action: AlarmAction) -> bool {
+    let result = set_no_space_alarm(event_loop, action).await;
+    if let Err(error) = &result {
+        debug!(
+            ?action,
+            error = error.message(),
+            "cannot change the NOSPACE alarm; retrying"
+        );
+    }
+    result.is_ok()
+}
+
+/// Not synced: if the marker is lost, the alarm only has to be disarmed by hand.
+fn set_marker(path: &Path, exists: bool) {
+    let result = match exists {
+        true => fs::write(path, ""),
+        false => fs::remove_file(path),
+    };
+    if let Err(error) = result {
+        warn!(path = %path.display(), %error, "cannot record why the NOSPACE alarm is raised");
+    }
+}

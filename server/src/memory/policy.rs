@@ -1,0 +1,256 @@
+//! Decides when memory is too scarce for writes, and when to raise or clear NOSPACE. Pure.
+
+use std::time::Duration;
+
+/// Headroom for a small limit: requests in flight, the Raft log cache and a checkpoint's buffers.
+const HEADROOM_BYTES_MIN: u64 = 48 << 20;
+
+/// About 40 bytes were measured for short keys. The headroom covers longer ones.
+const TOMBSTONE_BYTES: u64 = 64;
+
+/// Samples are frequent enough to notice growth at this rate in time.
+const GROWTH_BYTES_PER_MS: u64 = 1 << 20;
+const INTERVAL_MIN: Duration = Duration::from_millis(50);
+const INTERVAL_MAX: Duration = Duration::from_secs(1);
+
+/// The member's usage under one limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Sample {
+    /// Names the limit in log lines.
+    pub(super) source: &'static str,
+    pub(super) limit_bytes: u64,
+    /// The part of the limit that is taken by something other than the member's data: other
+    /// processes and tmpfs files in a cgroup, thread stacks under an rlimit.
+    pub(super) overhead_bytes: u64,
+    pub(super) used_bytes: u64,
+}
+
+impl Sample {
+    /// The usage at which writes are rejected. The rest is headroom for reads, checkpoints and
+    /// requests in flight.
+    pub(super) fn threshold_bytes(&self) -> u64 {
+        self.capacity_bytes() - self.headroom_bytes()
+    }
+
+    /// The usage at which writes are rejected even though the data has shrunk.
+    fn ceiling_bytes(&self) -> u64 {
+        self.threshold_bytes() + self.headroom_bytes() / 4
+    }
+
+    fn capacity_bytes(&self) -> u64 {
+        self.limit_bytes.saturating_sub(self.overhead_bytes)
+    }
+
+    fn headroom_bytes(&self) -> u64 {
+        let capacity = self.capacity_bytes();
+        (capacity / 4).max(HEADROOM_BYTES_MIN).min(capacity / 2)
+    }
+
+    /// Reserves the memory to delete `keys` keys. A delete adds a tombstone per key, and only a
+    /// later compaction frees anything.
+    pub(super) fn reserving_tombstones(mut self, keys: u64) -> Self {
+        self.overhead_bytes += keys * TOMBSTONE_BYTES;
+        self
+    }
+
+    /// The sample that is closest to its threshold, or furthest over it.
+    pub(super) fn tightest(samples: impl IntoIterator<Item = Self>) -> Option<Self> {
+        let slack = |it: &Self| i128::from(it.threshold_bytes()) - i128::from(it.used_bytes);
+        samples.into_iter().min_by_key(slack)
+    }
+
+    /// Whether data of the size of the quota can be held. A negative quota is unlimited.
+    pub(super) fn fits_quota(&self, quota_bytes: i64) -> bool {
+        let free_bytes = self.threshold_bytes().saturating_sub(self.used_bytes);
+        u64::try_from(quota_bytes).is_ok_and(|quota_bytes| quota_bytes <= free_bytes)
+    }
+}
+
+/// Whether writes are rejected, with hysteresis so that the alarm does not flap.
+#[derive(Debug, Default)]
+pub(super) struct Policy {
+    is_full: bool,
+    /// The size of the data when writes were last rejected. `None` once usage has fallen.
+    full_data_bytes: Option<u64>,
+}
+
+impl Policy {
+    /// Takes a sample, `None` if there is no limit, and the size that the quota counts. Returns the
+    /// time until the next sample is due.
+    pub(super) fn observe(&mut self, sample: Option<Sample>, data_bytes: u64) -> Duration {
+        let Some(sample) = sample else {
+            *self = Self::default();
+            return INTERVAL_MAX;
+        };
+        let was_full = self.is_full;
+        let with_hysteresis = |bytes: u64| if was_full { bytes - bytes / 16 } else { bytes };
+        let threshold = sample.threshold_bytes();
+        // Usage can stay high after a compaction: freed memory is fragmented, and the newest
+        // tombstones remain until a later revision is compacted, which takes a write.
+        let has_shrunk = self
+            .full_data_bytes
+            .is_some_and(|full| data_bytes < with_hysteresis(full));
+        let allowed = match has_shrunk {
+            true => sample.ceiling_bytes(),
+            false => with_hysteresis(threshold),
+        };
+        self.is_full = sample.used_bytes >= allowed;
+        if self.is_full {
+            let before = self.full_data_bytes.filter(|_| was_full);
+            self.full_data_bytes = before.max(Some(data_bytes));
+        } else if sample.used_bytes < threshold - threshold / 16 {
+            self.full_data_bytes = None;
+        }
+        let slack = threshold.saturating_sub(sample.used_bytes);
+        Duration::from_millis(slack / GROWTH_BYTES_PER_MS).clamp(INTERVAL_MIN, INTERVAL_MAX)
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.is_full
+    }
+}
+
+/// The inputs of the decision about this member's NOSPACE alarm.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Alarm {
+    pub(super) is_memory_full: bool,
+    pub(super) is_over_quota: bool,
+    pub(super) is_active: bool,
+    /// Whether the alarm was raised for lack of memory. One for the quota is left to the operator.
+    pub(super) is_owned: bool,
+}
+
+/// What to do about the alarm.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Action {
+    Raise,
+    Clear,
+    /// Leave the alarm active, and from now on to the operator.
+    Disown,
+}
+
+impl Alarm {
+    pub(super) fn action(self) -> Option<Action> {
+        match (self.is_memory_full, self.is_owned) {
+            (true, _) => (!self.is_active).then_some(Action::Raise),
+            (false, false) => None,
+            (false, true) if self.is_over_quota => Some(Action::Disown),
+            // Even if it does not look active: the proposal that raises it may be in flight.
+            (false, true) => Some(Action::Clear),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    fn sample(limit: u64, overhead: u64, used: u64) -> Sample {
+        Sample {
+            source: "test",
+            limit_bytes: limit * MIB,
+            overhead_bytes: overhead * MIB,
+            used_bytes: used * MIB,
+        }
+    }
+
+    #[test]
+    fn the_threshold_leaves_headroom_under_any_limit() {
+        let threshold = |limit, overhead| sample(limit, overhead, 0).threshold_bytes() / MIB;
+        assert_eq!(threshold(1000, 0), 750);
+        assert_eq!(threshold(1000, 200), 600);
+        assert_eq!(threshold(128, 0), 80);
+        assert_eq!(threshold(64, 0), 32);
+        assert_eq!(threshold(64, 100), 0);
+    }
+
+    #[test]
+    fn writes_stop_at_the_threshold_and_resume_well_below_it() {
+        let mut policy = Policy::default();
+        let states = [749, 750, 740, 700, 740, 2000].map(|used| {
+            policy.observe(Some(sample(1000, 0, used)), 500);
+            policy.is_full()
+        });
+        assert_eq!(states, [false, true, true, false, false, true]);
+        policy.observe(None, 500);
+        assert!(!policy.is_full(), "the limit was lifted");
+    }
+
+    #[test]
+    fn writes_resume_up_to_a_ceiling_if_the_data_shrinks_but_usage_does_not() {
+        let mut policy = Policy::default();
+        let mut is_full = |used, data_bytes| {
+            policy.observe(Some(sample(1000, 0, used)), data_bytes);
+            policy.is_full()
+        };
+        assert!(is_full(760, 500));
+        assert!(is_full(760, 490), "too little was freed");
+        assert!(!is_full(760, 300));
+        assert!(!is_full(770, 499));
+        assert!(is_full(770, 500), "the freed space is used up");
+        assert!(!is_full(770, 300));
+        assert!(is_full(820, 310), "over the ceiling");
+        assert!(is_full(800, 310), "nothing was freed since");
+    }
+
+    #[test]
+    fn many_small_keys_lower_the_threshold() {
+        let threshold = |keys| {
+            sample(1000, 0, 0)
+                .reserving_tombstones(keys)
+                .threshold_bytes()
+                / MIB
+        };
+        assert_eq!([0, 5 << 20].map(threshold), [750, 510]);
+    }
+
+    #[test]
+    fn sampling_speeds_up_near_the_threshold() {
+        let interval = |used| Policy::default().observe(Some(sample(4000, 0, used)), 0);
+        assert_eq!(
+            [0, 2800, 3000].map(|used| interval(used).as_millis()),
+            [1000, 200, 50]
+        );
+    }
+
+    #[test]
+    fn the_tightest_limit_is_not_always_the_lowest() {
+        let (low, crowded) = (sample(1000, 0, 100), sample(8000, 7800, 100));
+        assert_eq!(Sample::tightest([low, crowded]), Some(crowded));
+    }
+
+    #[test]
+    fn a_quota_fits_only_below_the_threshold() {
+        let fits = |quota: i64| sample(1000, 0, 10).fits_quota(quota << 20);
+        assert_eq!([700, 800, -1].map(fits), [true, false, false]);
+    }
+
+    #[test]
+    fn only_an_alarm_raised_for_memory_is_cleared() {
+        let action = |is_memory_full, is_over_quota, is_active, is_owned| {
+            Alarm {
+                is_memory_full,
+                is_over_quota,
+                is_active,
+                is_owned,
+            }
+            .action()
+        };
+        assert_eq!(action(true, false, false, false), Some(Action::Raise));
+        assert_eq!(
+            action(true, false, false, true),
+            Some(Action::Raise),
+            "disarmed too early"
+        );
+        assert_eq!(action(true, false, true, false), None);
+        assert_eq!(action(false, false, true, true), Some(Action::Clear));
+        assert_eq!(action(false, true, true, true), Some(Action::Disown));
+        assert_eq!(
+            action(false, false, true, false),
+            None,
+            "raised for the quota"
+        );
+    }
+}

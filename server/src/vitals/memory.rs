@@ -1,0 +1,36 @@
+//! The latest memory sample, for metrics and for the write path.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+/// Written by the memory monitor. All zero while no limit is known.
+#[derive(Debug, Default)]
+pub(crate) struct Memory {
+    used_bytes: AtomicU64,
+    threshold_bytes: AtomicU64,
+    is_full: AtomicBool,
+}
+
+impl Memory {
+    /// Whether writes that grow the data must be rejected.
+    pub(crate) fn is_full(&self) -> bool {
+        self.is_full.load(Ordering::Relaxed)
+    }
+
+    /// The usage that counts against the limit.
+    pub(crate) fn used_bytes(&self) -> u64 {
+        self.used_bytes.load(Ordering::Relaxed)
+    }
+
+    /// The usage at which writes are rejected.
+    pub(crate) fn threshold_bytes(&self) -> u64 {
+        self.threshold_bytes.load(Ordering::Relaxed)
+    }
+
+    #[cfg(not(madsim))]
+    pub(crate) fn set(&self, used_bytes: u64, threshold_bytes: u64, is_full: bool) {
+        self.used_bytes.store(used_bytes, Ordering::Relaxed);
+        self.threshold_bytes
+            .store(threshold_bytes, Ordering::Relaxed);
+        self.is_full.store(is_full, Ordering::Relaxed);
+    }
+}

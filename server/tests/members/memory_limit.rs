@@ -1,0 +1,129 @@
+//! A member under a memory limit rejects writes instead of aborting, and recovers.
+
+use std::io::Write as _;
+use std::net::TcpStream;
+use std::os::unix::process::ExitStatusExt as _;
+
+use bytes::Bytes;
+use quorate_proto::etcdserverpb as pb;
+use quorate_proto::etcdserverpb::request_op::Request;
+
+use crate::cluster::{has, start, until_taken};
+use crate::support::Member;
+
+const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
+
+/// Leaves about 50 MB for data. Most of the rest goes to thread stacks.
+const LIMIT: &str = "ulimit -d 430000";
+
+fn txn(requests: impl Iterator<Item = Request>) -> pb::TxnRequest {
+    let operation = |request| pb::RequestOp {
+        request: Some(request),
+    };
+    pb::TxnRequest {
+        success: requests.map(operation).collect(),
+        ..Default::default()
+    }
+}
+
+/// Values of this size are not compressed.
+fn put(key: String) -> pb::PutRequest {
+    pb::PutRequest {
+        key: key.into(),
+        value: Bytes::from_static(&[b'v'; 900]),
+        ..Default::default()
+    }
+}
+
+/// Writes until a write is rejected.
+async fn fill(member: &Member) {
+    let mut kv = member.kv().await;
+    for batch in 0..4000 {
+        let puts = (0..128).map(|number| Request::RequestPut(put(format!("k{batch}/{number}"))));
+        if let Err(error) = kv.txn(txn(puts)).await {
+            assert_eq!(error.message(), NO_SPACE);
+            assert_eq!(error.code(), tonic::Code::ResourceExhausted);
+            return;
+        }
+    }
+    panic!("wrote more than the limit");
+}
+
+/// Deletes everything, compacts, and waits until a write succeeds.
+async fn free_and_write(member: &Member) {
+    let mut kv = member.kv().await;
+    let delete = Request::RequestDeleteRange(pb::DeleteRangeRequest {
+        key: "k".into(),
+        range_end: "l".into(),
+        ..Default::default()
+    });
+    let deleted = kv
+        .txn(txn([delete].into_iter()))
+        .await
+        .expect("deletes work");
+    let compaction = pb::CompactionRequest {
+        revision: deleted.into_inner().header.unwrap().revision,
+        physical: true,
+    };
+    kv.compact(compaction).await.expect("compaction works");
+    until_taken(NO_SPACE, async || kv.clone().put(put("after".into())).await).await;
+}
+
+#[tokio::test]
+async fn a_full_member_serves_reads_and_deletes_and_then_accepts_writes_again() {
+    let mut member = Member::cluster(1).remove(0).after_shell(LIMIT);
+    member.start();
+    member.wait_for_log("the quota may not fit in the memory limit");
+    let mut leases = member.lease().await;
+    leases
+        .lease_grant(pb::LeaseGrantRequest { id: 7, ttl: 600 })
+        .await
+        .unwrap();
+    fill(&member).await;
+    member.wait_for_log("memory is near its limit");
+    assert!(has(&member, "k0/0", false).await);
+    let revoked = leases.lease_revoke(pb::LeaseRevokeRequest { id: 7 }).await;
+    revoked.expect("revocation works");
+    free_and_write(&member).await;
+}
+
+#[tokio::test]
+async fn a_limited_member_stops_writes_through_others_and_clears_its_alarm_after_a_restart() {
+    let mut members = Member::cluster(2);
+    let limited = members.remove(1).after_shell(LIMIT);
+    members.push(limited);
+    start(&mut members);
+    fill(&members[0]).await;
+    members[1].kill();
+    members[1].start();
+    assert!(has(&members[1], "k0/0", false).await);
+    free_and_write(&members[0]).await;
+}
+
+#[test]
+fn a_member_starts_under_a_limit_just_above_the_default_arena_size() {
+    for limit in ["ulimit -d 1100000", "ulimit -v 1200000"] {
+        Member::cluster(1).remove(0).after_shell(limit).start();
+    }
+}
+
+#[test]
+fn a_failed_allocation_is_logged() {
+    let mut member = Member::cluster(1).remove(0).after_shell(LIMIT);
+    member.start();
+    // Incomplete request bodies are buffered, and together these exceed the limit.
+    let mut request = b"POST /v3/kv/put HTTP/1.1\r\ncontent-length: 8000000\r\n\r\n".to_vec();
+    request.resize(7_000_000, b' ');
+    let send = |_| {
+        let mut stream = TcpStream::connect(member.client_address()).ok()?;
+        stream.write_all(&request).ok().map(|()| stream)
+    };
+    let _streams: Vec<_> = (0..100).map_while(send).collect();
+    let (status, log) = member.wait_exit();
+    assert_eq!(status.signal(), Some(libc::SIGABRT));
+    let last = log.lines().next_back().unwrap();
+    assert!(
+        last.contains(r#""level":"fatal""#) && last.contains("out of memory"),
+        "{log}"
+    );
+}
