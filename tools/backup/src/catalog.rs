@@ -66,8 +66,12 @@ impl Catalog {
         let cluster = |(id, timelines): (u64, BTreeMap<String, Timeline>)| {
             let mut timelines: Vec<_> = timelines.into_values().collect();
             for timeline in &mut timelines {
-                timeline.images.sort_by_key(|object| object.kind);
-                timeline.segments.sort_by_key(|object| object.kind);
+                timeline
+                    .images
+                    .sort_by_key(|object| (object.kind, object.time));
+                timeline
+                    .segments
+                    .sort_by_key(|object| (object.kind, object.time));
             }
             Cluster { id, timelines }
         };
@@ -90,27 +94,46 @@ pub(crate) fn cluster_path(cluster: u64) -> String {
 impl Cluster {
     /// What can be removed and still every moment since `passed` before `now` can be gone back to, in the order in which it
     /// should go.
+    ///
+    /// This is safe only if all timelines come from one Raft log, which the caller must know.
     pub fn outlived(&self, now: Moment, passed: Duration) -> Vec<&Object> {
-        let oldest_wanted = now.before(passed);
-        let mut outlived = Vec::new();
-        // A later timeline that was there by then is what that moment would be restored from.
-        let mut is_covered = false;
-        for timeline in self.timelines.iter().rev() {
-            let base = timeline
-                .images
-                .iter()
-                .rfind(|image| image.time <= oldest_wanted);
-            let is_needed = |object: &&Object| match base {
-                _ if is_covered => false,
-                Some(base) => object.last() > base.last() || *object == base,
-                None => true,
-            };
-            let objects = timeline.images.iter().chain(&timeline.segments);
-            outlived.extend(objects.filter(|object| !is_needed(object)));
-            is_covered |= base.is_some();
-        }
-        outlived
+        let timelines: Vec<_> = self.timelines.iter().collect();
+        expired(&timelines, now, passed, Duration::MAX)
     }
+}
+
+/// The objects of one lineage that precede the newest image older than `retention`.
+///
+/// The time between two images counts for at most `interval`, so a clock that jumps forward cannot
+/// expire the whole history at once. Images come before their segments, so an interrupted deletion
+/// leaves no image with a gap behind it.
+pub(crate) fn expired<'a>(
+    timelines: &[&'a Timeline],
+    now: Moment,
+    retention: Duration,
+    interval: Duration,
+) -> Vec<&'a Object> {
+    let mut expired = Vec::new();
+    let (mut age, mut later) = (Duration::ZERO, now);
+    let mut is_covered = false;
+    for timeline in timelines.iter().rev() {
+        if is_covered {
+            expired.extend(timeline.images.iter().chain(&timeline.segments));
+            continue;
+        }
+        let base = timeline.images.iter().rposition(|image| {
+            age = age.saturating_add(later.since(image.time).min(interval));
+            later = image.time;
+            age.min(now.since(image.time)) >= retention
+        });
+        if let Some(base) = base {
+            let index = timeline.images[base].last();
+            expired.extend(&timeline.images[..base]);
+            expired.extend(timeline.segments.iter().filter(|it| it.last() <= index));
+            is_covered = true;
+        }
+    }
+    expired
 }
 
 impl Timeline {
@@ -118,6 +141,27 @@ impl Timeline {
     pub fn begin(cluster: u64, member: u64, now: Moment) -> String {
         let cluster = cluster_path(cluster);
         format!("{cluster}/{}-{member:x}", now.in_name())
+    }
+
+    pub(crate) fn empty(path: &str) -> Self {
+        Self {
+            path: path.to_owned(),
+            images: Vec::new(),
+            segments: Vec::new(),
+        }
+    }
+
+    /// The time in a timeline's path.
+    pub(crate) fn started(path: &str) -> Option<Moment> {
+        let (_, name) = path.rsplit_once('/')?;
+        Moment::from_name(name.split_once('-')?.0)
+    }
+
+    /// The first entry after `index` that is missing, given that the log had reached `end`.
+    pub(crate) fn missing_after(&self, index: u64, end: u64) -> Option<u64> {
+        let (segments, missing) = self.after(index);
+        let reached = segments.last().map_or(index, |segment| segment.last());
+        missing.or((reached < end).then_some(reached + 1))
     }
 
     /// The segments that follow the entry `index` one after another, and the first entry that is missing then although
@@ -143,10 +187,9 @@ impl Timeline {
 
     /// The object that leads furthest.
     pub fn newest(&self) -> Option<&Object> {
-        let ends = [self.images.last(), self.segments.last()];
-        ends.into_iter()
-            .flatten()
-            .max_by_key(|object| (object.last(), object.time))
+        // A segment that starts earlier may end later, if two leaders uploaded the same entries.
+        let objects = self.images.iter().chain(&self.segments);
+        objects.max_by_key(|object| (object.last(), object.time))
     }
 
     /// All that lies in it.
@@ -229,5 +272,34 @@ pub(crate) mod tests {
         assert_eq!(outlived(10, 7), [(100, 10), (10, 15)]);
         // Hour 7 needs the image of hour 6 and the entries behind it.
         assert_eq!(outlived(10, 3), [(100, 20), (10, 30), (100, 10), (10, 15)]);
+    }
+
+    #[test]
+    fn the_newest_segment_is_the_one_that_ends_last() {
+        let catalog = catalog(&[Line(
+            "a",
+            &[(1, 10)],
+            &[(2, 11, 12), (3, 13, 14), (4, 11, 20)],
+        )]);
+        let newest = catalog.clusters[0].timelines[0].newest();
+        assert_eq!(newest.map(Object::last), Some(20));
+    }
+
+    #[test]
+    fn an_idle_cluster_keeps_its_newer_images() {
+        let catalog = catalog(&[Line("a", &[(9, 10), (1, 10), (5, 10)], &[])]);
+        let expired =
+            catalog.clusters[0].outlived(Moment(10 * HOUR), Duration::from_secs(4 * 3600));
+        let times: Vec<_> = expired.iter().map(|object| object.time).collect();
+        assert_eq!(times, [Moment(HOUR)]);
+    }
+
+    #[test]
+    fn a_clock_that_jumps_forward_does_not_expire_the_history() {
+        let catalog = catalog(&[Line("a", &[(1, 10), (2, 20), (3, 30), (9000, 40)], &[])]);
+        let timelines = [&catalog.clusters[0].timelines[0]];
+        let hour = Duration::from_secs(3600);
+        let expired = expired(&timelines, Moment(9000 * HOUR), 3 * hour, hour);
+        assert!(expired.is_empty(), "{expired:?}");
     }
 }

@@ -3,26 +3,36 @@
 //! ```text
 //!   PLACE/<cluster>/<timeline>/image-<index>-r<revision>-<time>.db          as `snapshot save` makes it
 //!                              log-<first>-<last>-r<revision>-<time>.pb     the committed entries after it
+//!   PLACE/<cluster>/heads/<timeline>.<term>-<writer>                        how far each timeline is written
 //! ```
 //!
 //! A [`Timeline`] is one log without gaps, in which each image is a place to begin: an image and the segments after it
 //! give every state that the cluster was in. Where the log cannot go on from what is there, another timeline begins.
-//! Objects appear whole or not at all and never change, so that two members may write at the same time: committed entries
-//! are the same everywhere.
+//! Objects appear whole or not at all, and only heads are ever overwritten.
 //!
-//! Nothing here knows a cluster, a member or the store.
+//! [`writer::Writer`] decides what a member writes and deletes. [`Inventory`] and [`Plan`] decide
+//! what a restore reads. Neither does any IO: that is the job of [`Place`].
 #![forbid(unsafe_code)]
 
 mod catalog;
+mod head;
+mod inventory;
 mod moment;
 mod object;
 mod place;
+mod plan;
 mod recipe;
 mod segment;
+mod timestamps;
+pub mod writer;
 
 pub use catalog::{Catalog, Cluster, Timeline};
+pub use head::Heads;
+pub use inventory::{Inventory, Summary};
 pub use moment::Moment;
 pub use object::{Kind, Object, image_path, segment_path};
 pub use place::{Place, PlaceError, Upload};
+pub use plan::{Plan, Refusal};
 pub use recipe::{NoRecipe, Recipe, Target};
 pub use segment::{Builder, Damaged, Mark, Segment, check_digest};
+pub use timestamps::{Now, Observation};

@@ -1,7 +1,8 @@
 //! A stretch of the committed log with the moments at which it had come how far.
 //!
 //! ```text
-//!   protobuf message { cluster = 1, marks = 2, entries = 3 (etcd's raftpb.Entry), lease_ttl_min = 4 } | SHA-256 of it
+//!   protobuf message { cluster = 1, marks = 2, entries = 3 (etcd's raftpb.Entry), lease_ttl_min = 4,
+//!                      windows = 5 } | SHA-256 of it
 //! ```
 //!
 //! The digest stands where `etcdctl snapshot save` puts that of an image.
@@ -46,6 +47,30 @@ pub struct Mark {
     pub index: u64,
 }
 
+/// Entries whose time is known only roughly: after `since`, and no later than their mark.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub(crate) struct Window {
+    #[prost(uint64, tag = "1")]
+    first: u64,
+    #[prost(uint64, tag = "2")]
+    last: u64,
+    #[prost(int64, tag = "3")]
+    pub(crate) since: i64,
+}
+
+impl Window {
+    pub(crate) fn contains(&self, index: u64) -> bool {
+        (self.first..=self.last).contains(&index)
+    }
+}
+
+/// The fields of a segment that version 0.1.0 neither writes nor reads.
+#[derive(Clone, PartialEq, prost::Message)]
+struct Extension {
+    #[prost(message, repeated, tag = "5")]
+    windows: Vec<Window>,
+}
+
 /// Why an object cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{path} is damaged: {problem}")]
@@ -72,18 +97,39 @@ impl Segment {
     /// # Errors
     /// If a bit of it is not as it was written, or it is another one.
     pub fn read(path: &str, bytes: Bytes, first: u64, last: u64) -> Result<Self, Damaged> {
-        let content = bytes.len().checked_sub(DIGEST_BYTES);
-        let content = content.ok_or_else(|| Damaged::new(path, "it is cut off"))?;
-        let digest = Sha256::digest(&bytes[..content]);
-        check_digest(path, &bytes[content..], &digest)?;
-        let segment = Self::decode(bytes.slice(..content))
-            .map_err(|error| Damaged::new(path, error.to_string()))?;
+        Self::read_all(path, bytes, first, last).map(|(segment, _)| segment)
+    }
+
+    pub(crate) fn read_all(
+        path: &str,
+        bytes: Bytes,
+        first: u64,
+        last: u64,
+    ) -> Result<(Self, Vec<Window>), Damaged> {
+        let content = checked_content(path, &bytes)?;
+        let damaged = |error: prost::DecodeError| Damaged::new(path, error.to_string());
+        let extension = Extension::decode(content.clone()).map_err(damaged)?;
+        let segment = Self::decode(content).map_err(damaged)?;
         let indexes = segment.entries.iter().map(|entry| entry.index);
         if !indexes.eq(first..=last) {
             return Err(Damaged::new(path, "its entries are not those of its name"));
         }
-        Ok(segment)
+        Ok((segment, extension.windows))
     }
+
+    /// The time by which an entry of this segment had been applied.
+    pub fn time_of(&self, index: u64) -> Option<Moment> {
+        let at = self.marks.partition_point(|mark| mark.index < index);
+        self.marks.get(at).map(|mark| Moment(mark.time))
+    }
+}
+
+/// Verifies and strips the digest at the end of an object.
+pub(crate) fn checked_content(path: &str, bytes: &Bytes) -> Result<Bytes, Damaged> {
+    let length = bytes.len().checked_sub(DIGEST_BYTES);
+    let length = length.ok_or_else(|| Damaged::new(path, "it is cut off"))?;
+    check_digest(path, &bytes[length..], &Sha256::digest(&bytes[..length]))?;
+    Ok(bytes.slice(..length))
 }
 
 /// Compares the digest that an object ends with to that of its content.
@@ -105,6 +151,7 @@ pub fn check_digest(path: &str, expected: &[u8], found: &[u8]) -> Result<(), Dam
 pub struct Builder {
     entries: Vec<u8>,
     marks: Vec<Mark>,
+    windows: Vec<Window>,
     range: Option<(u64, u64)>,
 }
 
@@ -124,6 +171,27 @@ impl Builder {
         };
         self.range = Some((first, entry.index));
         prost::encoding::message::encode(ENTRIES, entry, &mut self.entries);
+    }
+
+    /// Adds the next entry with its time, and with a lower bound if that time is imprecise.
+    pub(crate) fn add_with_time(&mut self, entry: &Entry, time: Moment, since: Option<Moment>) {
+        self.add(entry);
+        let index = entry.index;
+        match self.marks.last_mut() {
+            Some(mark) if mark.time == time.0 => mark.index = index,
+            _ => self.mark(time),
+        }
+        match (since, self.windows.last_mut()) {
+            (None, _) => {}
+            (Some(since), Some(it)) if it.since == since.0 && it.last + 1 == index => {
+                it.last = index
+            }
+            (Some(since), _) => self.windows.push(Window {
+                first: index,
+                last: index,
+                since: since.0,
+            }),
+        }
     }
 
     /// Notes that everything in it had been applied by now.
@@ -154,9 +222,12 @@ impl Builder {
             marks: self.marks.clone(),
             entries: Vec::new(),
         };
-        let length = head.encoded_len() + self.entries.len() + DIGEST_BYTES;
-        let mut bytes = Vec::with_capacity(length);
+        let windows = self.windows.clone();
+        let extension = Extension { windows };
+        let length = head.encoded_len() + extension.encoded_len() + self.entries.len();
+        let mut bytes = Vec::with_capacity(length + DIGEST_BYTES);
         head.encode(&mut bytes).expect("a vector grows");
+        extension.encode(&mut bytes).expect("a vector grows");
         bytes.extend_from_slice(&self.entries);
         let digest = Sha256::digest(&bytes);
         bytes.extend_from_slice(&digest);

@@ -7,11 +7,15 @@ use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::PlaceError;
+use crate::catalog::Timeline;
+use crate::head::is_head;
+use crate::object::Object;
 
 /// How the names of objects end that are not whole.
 const UNFINISHED: &str = ".part";
@@ -70,6 +74,7 @@ impl Folder {
                 Err(error) if error.kind() == ErrorKind::NotFound && !directory.is_empty() => {
                     continue;
                 }
+                Err(_) if directory != prefix && is_foreign(&directory) => continue,
                 Err(error) => return Err(failed(&error)),
             };
             for entry in entries {
@@ -80,11 +85,14 @@ impl Folder {
                     "" => name.to_owned(),
                     directory => format!("{directory}/{name}"),
                 };
-                match entry.metadata() {
-                    Ok(file) if file.is_dir() => pending.push(path),
-                    Ok(file) => visit(path, file)?,
+                // Follows symlinks. The depth limit keeps a cycle finite.
+                match std::fs::metadata(entry.path()) {
+                    Ok(file) if !file.is_dir() => visit(path, file)?,
+                    Ok(_) if may_hold_objects(&path) => pending.push(path),
+                    Ok(_) => {}
                     // Another member may have removed it, or given it its name.
                     Err(error) if error.kind() == ErrorKind::NotFound => {}
+                    Err(_) if is_foreign(&path) => {}
                     Err(error) => return Err(failed(&error)),
                 }
             }
@@ -92,24 +100,39 @@ impl Folder {
         Ok(())
     }
 
+    pub(super) fn contains(&self, path: &str) -> Result<bool, PlaceError> {
+        let path = self.root.join(path);
+        let exists = path.try_exists();
+        exists.map_err(|error| refused("read", &path, &error))
+    }
+
     pub(super) fn begin(&self, path: &str) -> Result<Writing, PlaceError> {
+        static UPLOADS: AtomicU64 = AtomicU64::new(0);
         let path = self.root.join(path);
         let directory = path.parent().expect("objects lie in timelines");
-        std::fs::create_dir_all(directory).map_err(|error| refused("make", directory, &error))?;
-        let mut aside = path.clone().into_os_string();
-        // Another member may write an object of the same name.
-        aside.push(format!(".{}{UNFINISHED}", std::process::id()));
-        let aside = PathBuf::from(aside);
+        create_durably(directory).map_err(|error| refused("make", directory, &error))?;
         let mut options = OpenOptions::new();
-        let options = options.write(true).create(true).truncate(true).mode(0o600);
-        let file = options.open(&aside);
-        let file = file.map_err(|error| refused("write", &aside, &error))?;
-        Ok(Writing {
-            file,
-            aside,
-            path,
-            is_finished: false,
-        })
+        options.write(true).create_new(true).mode(0o600);
+        // Another member may write an object of the same name, and in a container it has the
+        // same process id too.
+        loop {
+            let (process, number) = (std::process::id(), UPLOADS.fetch_add(1, Ordering::Relaxed));
+            let mut aside = path.clone().into_os_string();
+            aside.push(format!(".{process}-{number}{UNFINISHED}"));
+            let aside = PathBuf::from(aside);
+            match options.open(&aside) {
+                Ok(file) => {
+                    return Ok(Writing {
+                        file,
+                        aside,
+                        path,
+                        is_finished: false,
+                    });
+                }
+                Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
+                Err(error) => return Err(refused("write", &path, &error)),
+            }
+        }
     }
 
     pub(super) fn read(&self, path: &str) -> Result<Bytes, PlaceError> {
@@ -155,7 +178,7 @@ impl Folder {
     pub(super) fn sweep(&self, prefix: &str) -> Result<(), PlaceError> {
         self.walk(prefix, &mut |path, file| {
             let age = file.modified().ok().and_then(|at| at.elapsed().ok());
-            if path.ends_with(UNFINISHED) && age.is_some_and(|age| age > GIVEN_UP_AFTER) {
+            if is_unfinished(&path) && age.is_some_and(|age| age > GIVEN_UP_AFTER) {
                 self.remove(&path)?;
             }
             Ok(())
@@ -191,6 +214,48 @@ impl Drop for Writing {
             let _ = std::fs::remove_file(&self.aside);
         }
     }
+}
+
+/// Creates a directory and its parents so that they survive a power failure.
+fn create_durably(directory: &Path) -> io::Result<()> {
+    let ancestors = directory.ancestors();
+    let missing = ancestors.take_while(|it| !it.as_os_str().is_empty() && !it.exists());
+    let missing: Vec<_> = missing.collect();
+    std::fs::create_dir_all(directory)?;
+    for created in missing {
+        File::open(created.join(".."))?.sync_all()?;
+    }
+    Ok(())
+}
+
+/// Whether a directory can be a cluster's or a timeline's. Others, such as `lost+found`, are
+/// never opened.
+fn may_hold_objects(directory: &str) -> bool {
+    let mut names = directory.split('/');
+    let cluster = names.next().unwrap_or_default();
+    u64::from_str_radix(cluster, 16).is_ok() && names.count() <= 1
+}
+
+/// Whether no member would have created this path, so that an error on it does not matter.
+fn is_foreign(path: &str) -> bool {
+    match path.split('/').collect::<Vec<_>>()[..] {
+        [cluster] => cluster.len() != 16 || !may_hold_objects(path),
+        [_, name] => name != crate::head::DIRECTORY && Timeline::started(path).is_none(),
+        _ => !is_object(path),
+    }
+}
+
+fn is_object(path: &str) -> bool {
+    is_head(path) || Object::read(path, 0).is_some()
+}
+
+/// Whether a member created this file as the temporary copy of an object.
+fn is_unfinished(path: &str) -> bool {
+    let name = path.strip_suffix(UNFINISHED);
+    name.and_then(|name| name.rsplit_once('.'))
+        .is_some_and(|(object, suffix)| {
+            is_object(object) && suffix.chars().all(|it| it.is_ascii_digit() || it == '-')
+        })
 }
 
 fn refused(operation: &'static str, path: &Path, error: &io::Error) -> PlaceError {
@@ -231,5 +296,67 @@ mod tests {
         folder.remove("7/a/object").expect("it is there");
         folder.remove("7/a/object").expect("nothing to do");
         assert!(!directory.path().join("new/7/a").exists());
+    }
+
+    const SEGMENT: &str =
+        "0000000000000007/20260101T000000.000Z-1/log-1-2-r3-20260101T000000.000Z.pb";
+
+    fn put(folder: &Folder, path: &str) -> Result<(), PlaceError> {
+        let mut writing = folder.begin(path)?;
+        writing.write(b"content")?;
+        writing.finish()
+    }
+
+    #[test]
+    fn foreign_files_are_neither_an_error_nor_removed() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let root = directory.path().join("real");
+        let foreign = [
+            "lost+found/file",
+            "0000000000000007/download.part",
+            "0000000000000007/20260101T000000.000Z-1/notes.1.part",
+        ];
+        let abandoned = format!("{SEGMENT}.12.part");
+        for path in foreign.into_iter().chain([abandoned.as_str()]) {
+            let path = root.join(path);
+            std::fs::create_dir_all(path.parent().expect("a parent")).expect("writable");
+            let file = File::create(path).expect("writable");
+            file.set_modified(std::time::UNIX_EPOCH).expect("writable");
+        }
+        let link = |to: &str, at: PathBuf| std::os::unix::fs::symlink(to, at).expect("writable");
+        link("loop", root.join("loop"));
+        link(".", root.join("0000000000000007/cycle"));
+        link("real", directory.path().join("link"));
+
+        let folder = Folder::new(directory.path().join("link/"));
+        put(&folder, SEGMENT).expect("writable");
+        let listed = folder.list("").expect("readable");
+        assert!(listed.contains(&(SEGMENT.to_owned(), 7)), "{listed:?}");
+        assert!(!listed.iter().any(|(path, _)| path.starts_with("lost")));
+        folder.sweep("0000000000000007").expect("writable");
+        folder.remove(SEGMENT).expect("writable");
+        assert!(foreign.iter().all(|path| root.join(path).exists()));
+        assert!(!root.join(abandoned).exists());
+    }
+
+    #[test]
+    fn a_failed_rename_leaves_no_temporary_file() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let object = directory.path().join(SEGMENT);
+        std::fs::create_dir_all(&object).expect("writable");
+        put(&Folder::new(directory.path().into()), SEGMENT).expect_err("a directory is in the way");
+        let files = std::fs::read_dir(object.parent().expect("a parent"));
+        assert_eq!(files.expect("readable").count(), 1);
+    }
+
+    #[test]
+    fn two_writers_of_one_object_do_not_share_a_temporary_file() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let folder = Folder::new(directory.path().into());
+        let mut slow = folder.begin(SEGMENT).expect("writable");
+        put(&folder, SEGMENT).expect("writable");
+        slow.write(b"half").expect("writable");
+        drop(slow);
+        assert_eq!(&folder.read(SEGMENT).expect("it exists")[..], b"content");
     }
 }

@@ -11,6 +11,10 @@ use bytes::Bytes;
 use self::bucket::Bucket;
 use self::folder::Folder;
 use crate::catalog::{Catalog, cluster_path};
+use crate::head::{self, Heads};
+
+/// How often the heads are listed when one of them disappears before it is read.
+const LISTINGS_MAX: u32 = 3;
 
 /// A place for objects, which appear whole or not at all.
 #[derive(Clone, Debug)]
@@ -74,11 +78,52 @@ impl Place {
     /// If the place does not answer.
     pub async fn catalog(&self, cluster: Option<u64>) -> Result<Catalog, PlaceError> {
         let prefix = cluster.map(cluster_path).unwrap_or_default();
-        let listing = match &self.0 {
-            Kind::Folder(folder) => folder.list(&prefix)?,
-            Kind::Bucket(bucket) => bucket.list(&prefix).await?,
-        };
-        Ok(Catalog::new(listing))
+        Ok(Catalog::new(self.list(&prefix).await?))
+    }
+
+    async fn list(&self, prefix: &str) -> Result<Vec<(String, u64)>, PlaceError> {
+        match &self.0 {
+            Kind::Folder(folder) => folder.list(prefix),
+            Kind::Bucket(bucket) => bucket.list(prefix).await,
+        }
+    }
+
+    /// Reads a cluster's heads, without listing its images and segments.
+    ///
+    /// # Errors
+    /// If the target cannot be listed, or a head cannot be read.
+    pub async fn heads(&self, cluster: u64) -> Result<Heads, PlaceError> {
+        let prefix = format!("{}/{}", cluster_path(cluster), head::DIRECTORY);
+        let mut listings = 0;
+        'listing: loop {
+            listings += 1;
+            let mut objects = Vec::new();
+            for (path, _) in self.list(&prefix).await? {
+                if !head::is_head(&path) {
+                    continue;
+                }
+                match self.read(&path).await {
+                    Ok(content) => objects.push((path, content)),
+                    // A successor has deleted it, and its own head may not be in this listing.
+                    Err(_) if listings < LISTINGS_MAX && !self.contains(&path).await? => {
+                        continue 'listing;
+                    }
+                    Err(error) => return Err(error),
+                }
+            }
+            return Ok(Heads::new(objects));
+        }
+    }
+
+    /// Whether an object exists.
+    ///
+    /// # Errors
+    /// If the target does not respond.
+    pub async fn contains(&self, path: &str) -> Result<bool, PlaceError> {
+        match &self.0 {
+            Kind::Folder(folder) => folder.contains(path),
+            Kind::Bucket(bucket) => Ok(bucket.list(path).await?.iter().any(|it| it.0 == path)),
+        }
     }
 
     /// Writes a small object.

@@ -1,0 +1,200 @@
+//! Heads: the small records through which writers coordinate and readers order timelines.
+//!
+//! ```text
+//!   <cluster>/heads/<timeline>.<term>-<writer>      protobuf message | SHA-256 of it
+//! ```
+//!
+//! A head is the only kind of object that is overwritten, and only by the writer that it names.
+//! A delayed write of a deposed leader therefore never replaces the head of its successor.
+
+use bytes::Bytes;
+use prost::Message as _;
+use quorate_proto::raftpb::Entry;
+use sha2::{Digest as _, Sha256};
+
+use crate::segment::{Damaged, checked_content};
+
+/// The directory of a cluster's heads, next to its timelines.
+pub(crate) const DIRECTORY: &str = "heads";
+
+/// The state of one timeline, as one leader published it.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub(crate) struct Head {
+    /// The timeline's path.
+    #[prost(string, tag = "1")]
+    pub(crate) timeline: String,
+    /// The Raft term in which the writer leads.
+    #[prost(uint64, tag = "2")]
+    pub(crate) term: u64,
+    /// A random id of the writer's process. Clones share member ids and terms.
+    #[prost(uint64, tag = "3")]
+    pub(crate) writer: u64,
+    /// The path of the first timeline that is known to come from the same Raft log.
+    #[prost(string, tag = "4")]
+    pub(crate) lineage: String,
+    /// When the lineage started, by the logical clock.
+    #[prost(int64, tag = "5")]
+    pub(crate) founded: i64,
+    /// When a quorum last confirmed the writer's leadership, by the logical clock.
+    #[prost(int64, tag = "6")]
+    pub(crate) heartbeat: i64,
+    /// The writer uploads nothing beyond this position.
+    #[prost(message, required, tag = "7")]
+    pub(crate) announced: Position,
+    /// The last entry that has been uploaded.
+    #[prost(uint64, tag = "8")]
+    pub(crate) end: u64,
+    /// Every write that was acknowledged before this wall-clock time is at or before `end`.
+    #[prost(int64, tag = "9")]
+    pub(crate) complete: i64,
+    /// Set if this timeline was started because a clone took over the previous one.
+    #[prost(message, optional, tag = "10")]
+    pub(crate) fork: Option<Fork>,
+}
+
+/// The point after which a timeline holds the entries of a clone.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub(crate) struct Fork {
+    /// The timeline that the clone took over.
+    #[prost(string, tag = "1")]
+    pub(crate) timeline: String,
+    /// The last entry that both logs are known to share.
+    #[prost(uint64, tag = "2")]
+    pub(crate) shared: u64,
+    /// [`Head::end`] of the original writer.
+    #[prost(uint64, tag = "3")]
+    pub(crate) end: u64,
+    /// [`Head::complete`] of the original writer.
+    #[prost(int64, tag = "4")]
+    pub(crate) complete: i64,
+    /// [`Head::heartbeat`] of the original writer.
+    #[prost(int64, tag = "5")]
+    pub(crate) heartbeat: i64,
+}
+
+/// Identifies a log up to an index, even among clones, which reuse indexes and terms.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub(crate) struct Position {
+    #[prost(uint64, tag = "1")]
+    pub(crate) index: u64,
+    #[prost(uint64, tag = "2")]
+    pub(crate) term: u64,
+    /// A hash of the last non-empty entry, whose request id is unique. Zero if unknown.
+    #[prost(fixed64, tag = "3")]
+    pub(crate) fingerprint: u64,
+}
+
+/// All heads of one cluster.
+#[derive(Clone, Debug, Default)]
+pub struct Heads {
+    pub(crate) valid: Vec<Head>,
+    pub(crate) damaged: Vec<Damaged>,
+}
+
+impl Head {
+    pub(crate) fn path(&self) -> String {
+        let (cluster, name) = self.timeline.split_once('/').unwrap_or_default();
+        format!(
+            "{cluster}/{DIRECTORY}/{name}.{}-{:016x}",
+            self.term, self.writer
+        )
+    }
+
+    pub(crate) fn to_bytes(&self) -> Bytes {
+        let mut bytes = self.encode_to_vec();
+        let digest = Sha256::digest(&bytes);
+        bytes.extend_from_slice(&digest);
+        bytes.into()
+    }
+
+    fn read(path: &str, bytes: &Bytes) -> Result<Self, Damaged> {
+        let head = Self::decode(checked_content(path, bytes)?);
+        let head = head.map_err(|error| Damaged::new(path, error.to_string()))?;
+        if head.path() != path {
+            return Err(Damaged::new(path, "its content does not match its name"));
+        }
+        Ok(head)
+    }
+}
+
+/// Whether `path` names a head, as opposed to a temporary or foreign file.
+pub(crate) fn is_head(path: &str) -> bool {
+    let suffix = || {
+        let (directory, name) = path.rsplit_once('/')?;
+        let (_, suffix) = name.rsplit_once('.')?;
+        (directory.rsplit('/').next() == Some(DIRECTORY)).then_some(suffix.split_once('-')?)
+    };
+    suffix().is_some_and(|(term, writer)| {
+        term.parse::<u64>().is_ok() && writer.len() == 16 && u64::from_str_radix(writer, 16).is_ok()
+    })
+}
+
+/// The [`Position::fingerprint`] of a log that ends with `entry`, unless the entry is empty.
+pub(crate) fn fingerprint(entry: &Entry) -> Option<u64> {
+    let payload = Some(entry.payload()).filter(|payload| !payload.is_empty())?;
+    let mut hash = Sha256::new();
+    hash.update(entry.index.to_le_bytes());
+    hash.update(entry.term.to_le_bytes());
+    hash.update(payload);
+    let bytes = hash.finalize()[..8].try_into().expect("eight bytes");
+    Some(u64::from_le_bytes(bytes).max(1))
+}
+
+impl Heads {
+    /// Decodes heads from their paths and contents.
+    pub fn new(objects: impl IntoIterator<Item = (String, Bytes)>) -> Self {
+        let mut heads = Self::default();
+        for (path, bytes) in objects {
+            match Head::read(&path, &bytes) {
+                Ok(head) => heads.valid.push(head),
+                Err(damaged) => heads.damaged.push(damaged),
+            }
+        }
+        heads
+    }
+
+    pub(crate) fn of<'a>(&'a self, timeline: &'a str) -> impl Iterator<Item = &'a Head> {
+        let heads = self.valid.iter();
+        heads.filter(move |head| head.timeline == timeline)
+    }
+
+    /// The head of a timeline's most recent leader.
+    pub(crate) fn latest<'a>(&'a self, timeline: &'a str) -> Option<&'a Head> {
+        let heads = self.of(timeline);
+        heads.max_by_key(|head| (head.term, head.heartbeat, head.writer))
+    }
+
+    /// The earliest point at which a clone took over a timeline.
+    pub(crate) fn fork_of(&self, timeline: &str) -> Option<&Fork> {
+        let forks = self.valid.iter().filter_map(|head| head.fork.as_ref());
+        forks
+            .filter(|fork| fork.timeline == timeline)
+            .min_by_key(|fork| fork.shared)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_changed_or_renamed_head_is_reported_as_damaged() {
+        let head = Head {
+            timeline: "7/20260101T000000.000Z-1".to_owned(),
+            term: 3,
+            end: 9,
+            ..Head::default()
+        };
+        let (path, bytes) = (head.path(), head.to_bytes());
+        assert!(is_head(&path));
+        assert!(!is_head(&format!("{path}.12-0.part")) && !is_head("7/heads/notes.txt"));
+        let mut changed = bytes.to_vec();
+        changed[3] ^= 1;
+        let heads = Heads::new([
+            (path.clone(), bytes.clone()),
+            (path.clone(), changed.into()),
+            (path.replace(".3-", ".4-"), bytes),
+        ]);
+        assert_eq!((heads.valid, heads.damaged.len()), (vec![head], 2));
+    }
+}

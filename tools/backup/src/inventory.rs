@@ -1,0 +1,350 @@
+//! The order of a cluster's timelines, and the choice of one for a restore.
+//!
+//! A lineage is a set of timelines that are known to come from one Raft log. Clones and restored
+//! clusters can share a cluster id, but each has its own lineage. Lineages are ordered by when they
+//! were alive, never by name:
+//!
+//! - One that started after another had stopped is its successor.
+//! - One that ran only while an older one was alive is a clone, and is used only on request.
+//! - If one started while an older one was alive and then outlived it, the operator must choose.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::catalog::{Cluster, Timeline};
+use crate::head::{Head, Heads};
+use crate::moment::Moment;
+use crate::object::Object;
+use crate::plan::{Plan, Refusal};
+use crate::recipe::{NoRecipe, Recipe, Target};
+use crate::segment::Damaged;
+use crate::timestamps::PRECISION;
+
+/// Heartbeats that differ by less than this are concurrent: two heartbeat intervals.
+pub(crate) const CONCURRENT_MS: i64 = 10_000;
+
+/// The timelines of one cluster, with what their heads record.
+#[derive(Clone, Debug)]
+pub struct Inventory {
+    cluster: u64,
+    timelines: Vec<Summary>,
+    damaged: Vec<Damaged>,
+}
+
+/// One timeline of an [`Inventory`].
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Summary {
+    /// Its objects.
+    pub timeline: Timeline,
+    /// Every write that was acknowledged before this time is in it. Unknown without a head.
+    pub complete: Option<Moment>,
+    /// Whether it is from a cluster that ran only while an older one with the same id was alive.
+    pub is_clone: bool,
+    pub(crate) lineage: String,
+    pub(crate) founded: i64,
+    pub(crate) heartbeat: i64,
+    /// The last entry that was uploaded, whether or not it is still there.
+    pub(crate) end: u64,
+    /// The original cluster's part, if a clone has taken over.
+    before_fork: Option<Box<Summary>>,
+}
+
+impl Inventory {
+    /// Combines a listing with the heads. Read the heads first, or an upload in between looks
+    /// like a deleted segment.
+    pub fn new(cluster: Cluster, heads: &Heads) -> Self {
+        let mut timelines = cluster.timelines;
+        let named: BTreeSet<_> = heads.valid.iter().map(|head| &head.timeline).collect();
+        for path in named {
+            if !timelines.iter().any(|timeline| timeline.path == *path) {
+                timelines.push(Timeline::empty(path));
+            }
+        }
+        let summary = |timeline| Summary::new(timeline, heads);
+        let mut timelines: Vec<_> = timelines.into_iter().map(summary).collect();
+        timelines.sort_by_cached_key(|it| {
+            let it = it.original();
+            (it.founded, it.lineage.clone(), it.last(), it.heartbeat)
+        });
+        let lives = lifetimes(&timelines);
+        for it in &mut timelines {
+            let own = lives[&it.lineage];
+            it.is_clone = lives.values().any(|older| is_clone_of(own, *older));
+        }
+        Self {
+            cluster: cluster.id,
+            timelines,
+            damaged: heads.damaged.clone(),
+        }
+    }
+
+    /// The cluster's id.
+    pub fn cluster(&self) -> u64 {
+        self.cluster
+    }
+
+    /// All timelines, oldest first. One whose head is all that is left has no objects.
+    pub fn timelines(&self) -> &[Summary] {
+        &self.timelines
+    }
+
+    /// Heads that could not be decoded. Their timelines may be in the wrong order.
+    pub fn damaged(&self) -> &[Damaged] {
+        &self.damaged
+    }
+
+    /// Chooses the objects for a restore, from the named timeline if there is one.
+    ///
+    /// # Errors
+    /// If the state is not in the backup, or if several timelines could be meant.
+    pub fn plan(&self, target: Target, timeline: Option<&str>) -> Result<Plan, Refusal> {
+        let Some(name) = timeline else {
+            return self.plan_by_default(target);
+        };
+        let mut timelines = self.timelines.iter();
+        let found = timelines.find(|it| it.name() == name || it.timeline.path == name);
+        let found = found.ok_or_else(|| Refusal::NoTimeline(name.to_owned()))?;
+        self.plan_among(&[found], target)
+    }
+
+    /// The timelines that a restore uses unless it is given a name, oldest first.
+    pub(crate) fn eligible(&self) -> Vec<&Summary> {
+        let timelines = self.timelines.iter().filter(|it| !it.is_clone);
+        timelines.map(Summary::original).collect()
+    }
+
+    fn plan_by_default(&self, target: Target) -> Result<Plan, Refusal> {
+        let eligible = self.eligible();
+        let newest = *eligible.last().ok_or(NoRecipe::Empty)?;
+        self.check_unrivaled(newest)?;
+        let mut plan = self.plan_among(&eligible, target)?;
+        let mut chosen = eligible.iter().filter(|it| it.name() == plan.timeline);
+        let chosen = chosen.next().expect("the plan is from one of them");
+        self.check_unrivaled(chosen)?;
+        let others = self.timelines.iter();
+        let others = others.filter(|it| it.lineage != chosen.lineage && !it.is_empty());
+        let others: Vec<_> = others.map(Summary::name).collect();
+        if !others.is_empty() {
+            plan.warnings.push(format!(
+                "using timeline {}; other clusters with the same id may have written {}, which \
+                 --timeline selects",
+                plan.timeline,
+                others.join(", ")
+            ));
+        }
+        Ok(plan)
+    }
+
+    /// Fails if another eligible timeline was written by a cluster that ran at the same time.
+    pub(crate) fn check_unrivaled(&self, own: &Summary) -> Result<(), Refusal> {
+        let lives = lifetimes(&self.timelines);
+        let is_rival = |other: &&Summary| {
+            let (a, b) = (lives[&own.lineage], lives[&other.lineage]);
+            let is_concurrent = if other.lineage == own.lineage {
+                other.name() != own.name() && own.has_diverged_from(other)
+            } else {
+                overlap(a.min(b), a.max(b))
+            };
+            // Deleting a rival's directory resolves the conflict, even if its head stays.
+            is_concurrent && !other.is_empty()
+        };
+        match self.eligible().into_iter().rfind(is_rival) {
+            Some(rival) => Err(Refusal::Rivals(own.name().into(), rival.name().into())),
+            None => Ok(()),
+        }
+    }
+
+    fn plan_among(&self, timelines: &[&Summary], target: Target) -> Result<Plan, Refusal> {
+        let at = match target {
+            Target::Newest => timelines.iter().rposition(|it| it.has_image(|_| true)),
+            Target::Revision(revision) => find_revision(timelines, revision)?,
+            Target::Moment(time) => {
+                check_clock(timelines, time)?;
+                let has_time = |it: &&Summary| it.has_image(|image| image.time <= time);
+                timelines.iter().rposition(has_time)
+            }
+        };
+        let find = |timelines: &[&Summary]| {
+            let timelines = timelines.iter().map(|it| it.timeline.clone()).collect();
+            let id = self.cluster;
+            Recipe::find(&Cluster { id, timelines }, target)
+        };
+        let Some(at) = at else {
+            return Err(find(timelines).err().unwrap_or(NoRecipe::Empty).into());
+        };
+        let (chosen, later) = (timelines[at], &timelines[at + 1..]);
+        let mut plan = Plan::new(
+            self.cluster,
+            chosen,
+            find(&[chosen])?,
+            target,
+            later.first(),
+        );
+        if matches!(target, Target::Moment(_)) && chosen.complete.is_none() {
+            plan.warnings.push(format!(
+                "timeline {} has no head, so it is from version 0.1.0, which recorded upload times; \
+                 writes shortly before a leader change or an outage may count as later",
+                plan.timeline
+            ));
+        }
+        if let (Target::Newest, Some(newest)) = (target, later.last()) {
+            let refusal = Refusal::NoImage {
+                newest: newest.name().to_owned(),
+                older: chosen.name().to_owned(),
+            };
+            // Without a head, a timeline may be a leftover of a deposed leader.
+            if newest.complete.is_some() {
+                return Err(refusal);
+            }
+            plan.warnings.push(refusal.to_string());
+        }
+        Ok(plan)
+    }
+}
+
+impl Summary {
+    fn new(timeline: Timeline, heads: &Heads) -> Self {
+        let path = timeline.path.clone();
+        let head = heads.latest(&path);
+        // Writers of version 0.1.0 have no head, so only their objects show when they were alive.
+        let announced = heads.of(&path).map(|head| head.announced.index).max();
+        let objects = || timeline.images.iter().chain(&timeline.segments);
+        let unannounced = objects().filter(|object| Some(object.last()) > announced);
+        let written = unannounced.map(|object| object.time.0).max();
+        let started = Timeline::started(&path).or_else(|| objects().map(|it| it.time).min());
+        let founded = head.map_or(started.unwrap_or_default().0, |head| head.founded);
+        let heartbeat = written.max(head.map(|head| head.heartbeat));
+        let complete = |head: &Head| Moment(head.complete.max(written.unwrap_or(i64::MIN)));
+        let mut summary = Self {
+            complete: head.map(complete),
+            is_clone: false,
+            lineage: head.map_or_else(|| path.clone(), |head| head.lineage.clone()),
+            founded,
+            heartbeat: heartbeat.unwrap_or(founded).max(founded),
+            end: head.map_or(0, |head| head.end),
+            before_fork: None,
+            timeline,
+        };
+        if let Some(fork) = heads.fork_of(&path) {
+            let mut original = summary.clone();
+            let is_shared = |object: &Object| object.last() <= fork.shared;
+            original.timeline.images.retain(is_shared);
+            original.timeline.segments.retain(is_shared);
+            original.end = fork.end;
+            original.complete = Some(Moment(fork.complete));
+            original.heartbeat = fork.heartbeat;
+            summary.before_fork = Some(Box::new(original));
+        }
+        summary
+    }
+
+    /// The name of its directory.
+    pub fn name(&self) -> &str {
+        let path = &self.timeline.path;
+        path.rsplit_once('/').map_or(path, |(_, name)| name)
+    }
+
+    /// The first entry that was uploaded after the oldest image and is no longer there.
+    pub fn missing(&self) -> Option<u64> {
+        let image = self.timeline.images.first()?;
+        self.timeline.missing_after(image.last(), self.end)
+    }
+
+    pub(crate) fn original(&self) -> &Self {
+        self.before_fork.as_deref().unwrap_or(self)
+    }
+
+    /// Whether two timelines of one lineage cannot both be from one cluster. That happens if a
+    /// copy of the cluster continues a timeline that the original has left.
+    fn has_diverged_from(&self, other: &Self) -> bool {
+        let life = |it: &Self| {
+            let started = Timeline::started(&it.timeline.path);
+            (started.map_or(it.founded, |time| time.0), it.heartbeat)
+        };
+        let (a, b) = (life(self), life(other));
+        let ran_together = a.1.min(b.1) > a.0.max(b.0).saturating_add(CONCURRENT_MS);
+        let is_outlived = b.1 > a.1.saturating_add(CONCURRENT_MS);
+        ran_together || (is_outlived && other.last() < self.last())
+    }
+
+    fn last(&self) -> u64 {
+        self.timeline.newest().map_or(0, Object::last).max(self.end)
+    }
+
+    fn is_empty(&self) -> bool {
+        self.timeline.newest().is_none()
+    }
+
+    fn has_image(&self, is_wanted: impl Fn(&Object) -> bool) -> bool {
+        self.timeline.images.iter().any(is_wanted)
+    }
+}
+
+/// The first and the last heartbeat of a lineage.
+type Lifetime = (i64, i64);
+
+fn lifetimes(timelines: &[Summary]) -> BTreeMap<String, Lifetime> {
+    let mut lives = BTreeMap::<String, Lifetime>::new();
+    for it in timelines.iter().map(Summary::original) {
+        let life = lives.entry(it.lineage.clone());
+        let life = life.or_insert((it.founded, it.heartbeat));
+        life.1 = life.1.max(it.heartbeat);
+    }
+    lives
+}
+
+fn overlap(older: Lifetime, newer: Lifetime) -> bool {
+    older.1 > newer.0.saturating_add(CONCURRENT_MS)
+}
+
+fn is_clone_of(own: Lifetime, older: Lifetime) -> bool {
+    let both_alive = overlap(older, own) && older.1.saturating_add(CONCURRENT_MS) >= own.1;
+    older.0 < own.0 && (older.1 >= own.1 || both_alive)
+}
+
+/// The newest timeline that has `revision`. A gap in one lineage is never filled from an older
+/// one, where the same revision has other data.
+fn find_revision(timelines: &[&Summary], revision: i64) -> Result<Option<usize>, Refusal> {
+    for (at, it) in timelines.iter().enumerate().rev() {
+        if !it.has_image(|image| image.revision <= revision) {
+            continue;
+        }
+        let end = it.timeline.newest().expect("it has an image");
+        if end.revision >= revision {
+            return Ok(Some(at));
+        }
+        let same_lineage = |other: &&&Summary| other.lineage == it.lineage;
+        let mut later = timelines[at + 1..].iter().filter(same_lineage);
+        if later.next().is_some() || it.end > end.last() {
+            return Err(Refusal::RevisionInGap {
+                wanted: revision,
+                before: end.revision,
+            });
+        }
+    }
+    Ok(None)
+}
+
+/// Fails if the writers' clocks showed `time` twice.
+fn check_clock(timelines: &[&Summary], time: Moment) -> Result<(), Refusal> {
+    let mut objects: Vec<_> = timelines
+        .iter()
+        .flat_map(|it| {
+            let objects = it.timeline.images.iter().chain(&it.timeline.segments);
+            objects.map(|object| ((it.founded, object.last()), object))
+        })
+        .collect();
+    objects.sort_by_key(|(order, object)| (*order, object.time));
+    let is_later = |object: &Object| object.time.since(time) > PRECISION;
+    let Some(at) = objects.iter().position(|(_, object)| is_later(object)) else {
+        return Ok(());
+    };
+    match objects[at..].iter().rfind(|(_, it)| it.time <= time) {
+        Some((_, again)) => Err(Refusal::ClockWentBack {
+            time,
+            first: objects[at.saturating_sub(1)].1.revision,
+            second: again.revision,
+        }),
+        None => Ok(()),
+    }
+}

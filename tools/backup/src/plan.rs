@@ -1,0 +1,262 @@
+//! The decisions of a restore: which entries to apply, and whether the result is what was asked for.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use prost::Message as _;
+use quorate_proto::etcdserverpb::InternalRaftRequest;
+use quorate_proto::raftpb::{Entry, EntryType};
+
+use crate::inventory::Summary;
+use crate::moment::Moment;
+use crate::object::{Kind, Object};
+use crate::recipe::{NoRecipe, Recipe, Target};
+use crate::segment::{Damaged, Segment, Window};
+use crate::timestamps::PRECISION;
+
+/// How far a healthy backup can be behind. A time this close after its end is restored with a
+/// warning; a later one is refused.
+const RECOVERY_POINT: Duration = Duration::from_secs(10);
+
+/// One restore. Load the recipe's image, pass its segments to [`Plan::select`] in order until
+/// [`Plan::is_done`], and then call [`Plan::finish`].
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Plan {
+    /// The name of the timeline.
+    pub timeline: String,
+    /// The objects to read.
+    pub recipe: Recipe,
+    /// Reasons why the result may not be the state that the operator means.
+    pub warnings: Vec<String>,
+    cluster: u64,
+    target: Target,
+    /// The last entry that the timeline is known to have had.
+    end: u64,
+    complete: Option<Moment>,
+    /// The first object of the next timeline; `Some(None)` if that has no image.
+    next: Option<Option<Object>>,
+    /// The last entry that was selected.
+    index: u64,
+    /// Whether an entry with a later timestamp than the target was seen.
+    is_past: bool,
+    is_done: bool,
+}
+
+/// Why a restore would not give the requested state.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+#[expect(missing_docs, reason = "each message documents its variant")]
+pub enum Refusal {
+    #[error(transparent)]
+    NoRecipe(#[from] NoRecipe),
+    #[error(transparent)]
+    Damaged(#[from] Damaged),
+    #[error("there is no timeline {0}; `backup list` shows their names")]
+    NoTimeline(String),
+    #[error(
+        "two clusters with the same id were running at the same time, and wrote timelines {0} and \
+         {1}; choose one with --timeline, or move the other out of the target"
+    )]
+    Rivals(String, String),
+    #[error(
+        "the newest timeline, {newest}, has no full backup; --timeline {older} restores an older \
+         state"
+    )]
+    NoImage { newest: String, older: String },
+    #[error(
+        "revision {wanted} is in a gap of the backup; the last one before it is --revision {before}"
+    )]
+    RevisionInGap { wanted: i64, before: i64 },
+    #[error(
+        "the leader's clock went back and showed {time} twice, near revisions {first} and \
+         {second}; use --revision"
+    )]
+    ClockWentBack {
+        time: Moment,
+        first: i64,
+        second: i64,
+    },
+    #[error(
+        "writes were acknowledged at unknown times between {since} and {until}, probably because \
+         the leader crashed or stalled; use --time {since} to exclude them, --time {until} to \
+         include them, or --revision"
+    )]
+    UnknownTime { since: Moment, until: Moment },
+    #[error(
+        "the log entries from {index} on are missing, though later ones are there; without them \
+         the last state is --revision {revision}"
+    )]
+    Gap { index: u64, revision: i64 },
+    #[error(
+        "the log entries from {index} on were backed up, but are missing; without them the last \
+         state is --revision {revision}"
+    )]
+    Truncated { index: u64, revision: i64 },
+    #[error(
+        "the backup is complete only until {complete}, and later writes may be missing; use --time \
+         {complete} or --revision {revision}"
+    )]
+    Incomplete { complete: Moment, revision: i64 },
+}
+
+impl Plan {
+    pub(crate) fn new(
+        cluster: u64,
+        timeline: &Summary,
+        recipe: Recipe,
+        target: Target,
+        next: Option<&&Summary>,
+    ) -> Self {
+        Self {
+            timeline: timeline.name().to_owned(),
+            warnings: Vec::new(),
+            cluster,
+            target,
+            end: timeline.end,
+            complete: timeline.complete,
+            next: next.map(|next| next.timeline.images.first().cloned()),
+            index: recipe.image.last(),
+            is_past: false,
+            is_done: false,
+            recipe,
+        }
+    }
+
+    /// Checks the next segment, and returns it with only the entries to apply. For a revision,
+    /// the caller stops as soon as the store has reached it.
+    ///
+    /// # Errors
+    /// If the segment is damaged, or its timestamps cannot decide about the target time.
+    pub fn select(&mut self, object: &Object, content: Bytes) -> Result<Segment, Refusal> {
+        let Kind::Segment { first, last } = object.kind else {
+            return Err(Damaged::new(&object.path, "it is not a segment").into());
+        };
+        let (mut segment, windows) = Segment::read_all(&object.path, content, first, last)?;
+        if segment.cluster != self.cluster {
+            return Err(Damaged::new(&object.path, "it belongs to another cluster").into());
+        }
+        segment.entries.retain(|entry| entry.index > self.index);
+        if let Target::Moment(time) = self.target {
+            let count = self.count_until(time, object, &segment, &windows)?;
+            segment.entries.truncate(count);
+        }
+        self.index = segment.entries.last().map_or(self.index, |it| it.index);
+        Ok(segment)
+    }
+
+    /// How many of the segment's entries had been acknowledged at `time`.
+    fn count_until(
+        &mut self,
+        time: Moment,
+        object: &Object,
+        segment: &Segment,
+        windows: &[Window],
+    ) -> Result<usize, Refusal> {
+        let stamp = |entry: &Entry| segment.time_of(entry.index).unwrap_or(object.time);
+        let is_before = |entry: &&Entry| !self.is_past && stamp(entry) <= time;
+        let count = segment.entries.iter().take_while(is_before).count();
+        let later = &segment.entries[count..];
+        self.is_past |= !later.is_empty();
+        if later.iter().any(|it| time.since(stamp(it)) > PRECISION) {
+            return Err(Refusal::ClockWentBack {
+                time,
+                first: self.recipe.image.revision,
+                second: object.revision,
+            });
+        }
+        for entry in later {
+            let mut windows = windows.iter();
+            match windows.find(|it| it.contains(entry.index) && it.since < time.0) {
+                None => {
+                    self.is_done = true;
+                    break;
+                }
+                Some(window) if is_client_write(entry) => {
+                    return Err(Refusal::UnknownTime {
+                        since: Moment(window.since),
+                        until: stamp(entry),
+                    });
+                }
+                Some(_) => {}
+            }
+        }
+        Ok(count)
+    }
+
+    /// Whether the target time has been reached.
+    pub fn is_done(&self) -> bool {
+        self.is_done
+    }
+
+    /// Checks that the restored state, which has this revision and time, is the requested one.
+    /// Returns the warnings.
+    ///
+    /// # Errors
+    /// If acknowledged writes are, or may be, missing from it.
+    pub fn finish(mut self, revision: i64, time: Moment) -> Result<Vec<String>, Refusal> {
+        if self.is_done || matches!(self.target, Target::Revision(wanted) if revision >= wanted) {
+            return Ok(self.warnings);
+        }
+        if let Some(index) = self.recipe.missing {
+            return Err(Refusal::Gap { index, revision });
+        }
+        let last = self.recipe.segments.last().unwrap_or(&self.recipe.image);
+        if last.last() < self.end {
+            let index = last.last() + 1;
+            return Err(Refusal::Truncated { index, revision });
+        }
+        match self.target {
+            Target::Newest => {}
+            Target::Revision(_) => return Err(NoRecipe::TooNew { revision, time }.into()),
+            Target::Moment(wanted) => {
+                let complete = self.complete.unwrap_or(last.time).max(time);
+                if wanted > complete {
+                    self.check_beyond_end(wanted, complete, revision)?;
+                }
+            }
+        }
+        Ok(self.warnings)
+    }
+
+    fn check_beyond_end(
+        &mut self,
+        wanted: Moment,
+        complete: Moment,
+        revision: i64,
+    ) -> Result<(), Refusal> {
+        // Without a head, an idle cluster cannot be told from a backup that has stopped.
+        let may_be_idle = self.complete.is_none();
+        let is_plausible = match &self.next {
+            Some(Some(image)) if may_be_idle && image.revision == revision => true,
+            Some(Some(image)) => {
+                return Err(Refusal::NoRecipe(NoRecipe::Between {
+                    end: complete,
+                    end_revision: revision,
+                    begin: image.time,
+                    begin_revision: image.revision,
+                }));
+            }
+            Some(None) => may_be_idle,
+            None => may_be_idle || wanted.since(complete) <= RECOVERY_POINT,
+        };
+        if !is_plausible {
+            return Err(Refusal::Incomplete { complete, revision });
+        }
+        self.warnings.push(format!(
+            "the backup is known to be complete only until {complete}; any write between then and \
+             {wanted} is missing"
+        ));
+        Ok(())
+    }
+}
+
+/// Elections and restarts add entries too, which make no difference to a restored cluster.
+fn is_client_write(entry: &Entry) -> bool {
+    if entry.kind() != Ok(EntryType::EntryNormal) || entry.payload().is_empty() {
+        return false;
+    }
+    !InternalRaftRequest::decode(entry.payload()).is_ok_and(|request| {
+        request.cluster_member_attr_set.is_some() || request.cluster_version_set.is_some()
+    })
+}

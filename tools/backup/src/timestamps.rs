@@ -1,0 +1,182 @@
+//! When each entry was acknowledged.
+//!
+//! Entries carry no time, so every member records when it applies them. Followers do too, because
+//! the next leader uploads what the last one did not. Applying gives an upper bound. The lower
+//! bound is the start of the last linearizable read that did not see the entry.
+
+use std::time::Duration;
+
+use crate::moment::Moment;
+
+/// If the bounds of an entry are further apart than this, its segment records both, and a restore
+/// refuses the times between them.
+pub(crate) const PRECISION: Duration = Duration::from_secs(1);
+
+/// About 2 MiB. Merged down to [`PRECISION`], this covers hours of an unreachable target.
+const SAMPLES_MAX: usize = 32 << 10;
+
+/// A reading of both clocks.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Now {
+    pub(crate) wall: Moment,
+    pub(crate) monotonic: Duration,
+}
+
+impl Now {
+    /// `monotonic` counts from any fixed instant in the life of the process.
+    pub fn new(wall: Moment, monotonic: Duration) -> Self {
+        Self { wall, monotonic }
+    }
+}
+
+/// One reading of a member's Raft status.
+#[derive(Clone, Copy, Debug, Default)]
+#[non_exhaustive]
+pub struct Observation {
+    /// The time before the status was read, and before the linearizable read if there was one.
+    pub before: Now,
+    /// The time after the status was read.
+    pub after: Now,
+    /// Whether a linearizable read (ReadIndex) succeeded between `before` and reading the status.
+    pub is_confirmed: bool,
+    /// The current term, if this member is the leader.
+    pub leader_term: Option<u64>,
+    /// The applied index.
+    pub applied: u64,
+    /// The revision at that index.
+    pub revision: i64,
+}
+
+/// The entries that were applied between two observations.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Sample {
+    /// The last of them.
+    index: u64,
+    pub(crate) revision: i64,
+    /// None of them had been acknowledged at this time.
+    since: Option<Now>,
+    /// All of them had been applied at this time.
+    pub(crate) until: Now,
+}
+
+/// The recent samples of one process.
+#[derive(Debug, Default)]
+pub(crate) struct Timestamps {
+    samples: Vec<Sample>,
+    /// The start of the last linearizable read.
+    confirmed: Option<Now>,
+    /// The last time at which this member was not the leader of `term`.
+    elected: Option<Now>,
+    term: Option<u64>,
+    previous: Option<Now>,
+}
+
+impl Timestamps {
+    pub(crate) fn record(&mut self, seen: &Observation) {
+        if seen.leader_term != self.term {
+            self.term = seen.leader_term;
+            self.elected = self.previous.or(Some(seen.before));
+        }
+        self.previous = Some(seen.before);
+        if seen.applied > self.applied() {
+            self.samples.push(Sample {
+                index: seen.applied,
+                revision: seen.revision,
+                since: self.confirmed,
+                until: seen.after,
+            });
+        }
+        if seen.is_confirmed {
+            self.confirmed = Some(seen.before);
+        }
+        if self.samples.len() >= SAMPLES_MAX {
+            self.shrink();
+        }
+    }
+
+    pub(crate) fn applied(&self) -> u64 {
+        self.samples.last().map_or(0, |sample| sample.index)
+    }
+
+    /// The sample that holds an entry, if the entry has been applied.
+    pub(crate) fn sample(&self, index: u64) -> Option<&Sample> {
+        let at = self.samples.partition_point(|sample| sample.index < index);
+        self.samples.get(at)
+    }
+
+    /// The time of an applied entry, and its lower bound if that is not close. `floor` is the
+    /// bound for entries that are older than this process.
+    pub(crate) fn of(&self, index: u64, term: u64, floor: Moment) -> (Moment, Option<Moment>) {
+        let sample = self.sample(index).expect("only applied entries are copied");
+        // No entry of a term is older than the election of its leader.
+        let elected = self.elected.filter(|_| Some(term) == self.term);
+        let since = sample.since.into_iter().chain(elected);
+        let since = match since.max_by_key(|since| since.monotonic) {
+            Some(since) if is_precise(since, sample.until) => None,
+            Some(since) => Some(since.wall),
+            None => Some(floor),
+        };
+        (sample.until.wall, since)
+    }
+
+    /// The last time at which no entry after `index` had been acknowledged.
+    pub(crate) fn complete(&self, index: u64) -> Option<Moment> {
+        let next = self.sample(index + 1);
+        let since = next.map_or(self.confirmed, |sample| sample.since);
+        since.map(|since| since.wall)
+    }
+
+    /// Frees at least a quarter by merging old samples, within the precision if that is enough.
+    fn shrink(&mut self) {
+        let recent = self.samples.split_off(SAMPLES_MAX * 3 / 4);
+        self.samples.dedup_by(|next, kept| {
+            let merges = kept.since.is_some_and(|it| is_precise(it, next.until));
+            if merges {
+                let since = kept.since;
+                *kept = Sample { since, ..*next };
+            }
+            merges
+        });
+        let excess = self.samples.len().saturating_sub(SAMPLES_MAX / 2);
+        self.samples[excess].since = self.samples[0].since;
+        self.samples.drain(..excess);
+        self.samples.extend(recent);
+    }
+}
+
+fn is_precise(since: Now, until: Now) -> bool {
+    until.monotonic.saturating_sub(since.monotonic) <= PRECISION
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn merged_samples_still_bound_every_entry() {
+        let mut timestamps = Timestamps::default();
+        let last = 400_000;
+        // Entry N is acknowledged at N * 100 ms.
+        for index in 1..=last {
+            let now = Now::new(
+                Moment(index as i64 * 100),
+                Duration::from_millis(index * 100),
+            );
+            timestamps.record(&Observation {
+                before: now,
+                after: now,
+                is_confirmed: true,
+                applied: index,
+                ..Observation::default()
+            });
+        }
+        assert!(timestamps.samples.len() < SAMPLES_MAX);
+        for index in 1..=last {
+            let acknowledged = Moment(index as i64 * 100);
+            let (until, since) = timestamps.of(index, 1, Moment(0));
+            let earliest = since.unwrap_or(until.before(PRECISION));
+            assert!(earliest <= acknowledged && acknowledged <= until, "{index}");
+            assert!(since.is_none() || index < last - 100_000, "{index}");
+        }
+    }
+}

@@ -1,0 +1,315 @@
+//! How a leader finds its timeline.
+//!
+//! It continues a timeline only if its own log contains everything that earlier writers announced
+//! there. Otherwise it starts a new one. Both decisions wait for a linearizable read that began
+//! after the target was read: without that, a deposed leader would take its successor's entries
+//! for those of another cluster.
+
+use std::cmp::Reverse;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::seek::Seek;
+use super::session::Session;
+use super::{Action, CLOCK_STEP_MIN_MS, Context, Notice, Outcome, unexpected};
+use crate::catalog::{Catalog, Timeline};
+use crate::head::{Fork, Head, Heads, Position, fingerprint};
+use crate::inventory::Inventory;
+use crate::moment::Moment;
+use crate::object::{Kind, Object};
+use crate::segment::Segment;
+
+/// How many timelines without a current head are examined, and how many segments of each.
+const HEADLESS_MAX: usize = 3;
+const SEGMENTS_MAX: usize = 16;
+
+/// Why a leader has no timeline.
+#[derive(Debug)]
+pub(super) enum Origin {
+    /// It may continue an existing one.
+    Elected,
+    /// The WAL no longer has the entries that follow this head.
+    Gap(Head),
+    /// A writer with a later term has taken over from this head. If the leader is still
+    /// confirmed after seeing that, the other writer belongs to a clone.
+    Overtaken(Head, Fork),
+    /// The original cluster has reclaimed the timeline with this path, so this is the clone.
+    Cloned(String),
+}
+
+#[derive(Debug)]
+pub(super) struct Search {
+    /// The monotonic time since which the backup has been behind.
+    pub(super) since: Duration,
+    origin: Origin,
+    step: Step,
+    heads: Heads,
+    /// When the target was last read.
+    read_at: Duration,
+    /// The most recently written one is last.
+    candidates: Vec<Candidate>,
+    headless: Vec<Headless>,
+    has_listed: bool,
+}
+
+#[derive(Debug)]
+enum Step {
+    ReadHeads,
+    Choose,
+    Compare(Seek),
+    List,
+    ReadSegment,
+    Start(Seek),
+}
+
+#[derive(Debug)]
+struct Candidate {
+    /// The head to continue from.
+    head: Head,
+    /// The positions that have yet to be found in the own log.
+    unchecked: Vec<Position>,
+}
+
+/// A timeline that was last written by version 0.1.0. Its position is read from its segments.
+#[derive(Debug)]
+struct Headless {
+    head: Head,
+    segments: Vec<Object>,
+}
+
+impl Search {
+    pub(super) fn new(origin: Origin, since: Duration) -> Box<Self> {
+        Box::new(Self {
+            since,
+            origin,
+            step: Step::ReadHeads,
+            heads: Heads::default(),
+            read_at: since,
+            candidates: Vec::new(),
+            headless: Vec::new(),
+            has_listed: false,
+        })
+    }
+
+    pub(super) fn restart(&mut self) {
+        let origin = std::mem::replace(&mut self.origin, Origin::Elected);
+        *self = *Self::new(origin, self.since);
+    }
+
+    pub(super) fn poll(&mut self, context: &Context) -> Option<Action> {
+        if matches!(self.step, Step::Choose) {
+            let confirmed = context.confirmed;
+            confirmed.filter(|confirmed| confirmed.monotonic > self.read_at)?;
+            self.step = self.choose(context.timestamps.applied());
+        }
+        Some(match &self.step {
+            Step::ReadHeads => Action::ReadHeads,
+            Step::Compare(seek) | Step::Start(seek) => seek.action(),
+            Step::List => Action::List,
+            Step::ReadSegment => Action::Read(self.headless.last()?.segments.last()?.path.clone()),
+            Step::Choose => unreachable!("a step was just chosen"),
+        })
+    }
+
+    fn choose(&mut self, applied: u64) -> Step {
+        let is_possible = |it: &Position| it.index <= applied && it.fingerprint != 0;
+        self.candidates
+            .retain(|candidate| candidate.unchecked.iter().all(is_possible));
+        match self.candidates.last().and_then(|it| it.unchecked.last()) {
+            Some(position) => Step::Compare(Seek::new(position.index)),
+            None if matches!(self.origin, Origin::Elected) && !self.has_listed => Step::List,
+            None => Step::Start(Seek::new(applied)),
+        }
+    }
+
+    pub(super) fn complete(
+        &mut self,
+        context: &mut Context,
+        outcome: Outcome,
+    ) -> Option<Box<Session>> {
+        match (&mut self.step, outcome) {
+            (Step::Start(seek), Outcome::Entries(entries)) => {
+                let position = seek.complete(&entries)?;
+                return Some(self.start(context, position));
+            }
+            (Step::Compare(seek), Outcome::Entries(entries)) => {
+                let position = seek.complete(&entries)?;
+                self.step = Step::Choose;
+                return self.compare(context, position);
+            }
+            (Step::ReadHeads, Outcome::Heads(heads)) => {
+                context.observe_heads(&heads);
+                if matches!(self.origin, Origin::Elected) {
+                    self.candidates = candidates(&heads, context);
+                }
+                self.heads = heads;
+            }
+            (Step::List, Outcome::Catalog(catalog)) => self.on_listing(context, catalog),
+            (Step::ReadSegment, Outcome::Content(content)) => self.on_segment(content),
+            (_, outcome) => unexpected(&outcome),
+        }
+        self.read_at = context.now.monotonic;
+        self.step = if self.headless.is_empty() {
+            Step::Choose
+        } else {
+            Step::ReadSegment
+        };
+        None
+    }
+
+    fn compare(&mut self, context: &mut Context, own: Position) -> Option<Box<Session>> {
+        let mut candidate = self.candidates.pop()?;
+        if candidate.unchecked.pop() != Some(own) {
+            return None;
+        }
+        if !candidate.unchecked.is_empty() {
+            self.candidates.push(candidate);
+            return None;
+        }
+        let head = Head {
+            term: context.term(),
+            writer: context.settings.writer,
+            ..candidate.head
+        };
+        let step = context.now.wall.0.saturating_sub(head.complete);
+        if step < 0 && step.unsigned_abs() >= CLOCK_STEP_MIN_MS {
+            context.notices.push(Notice::ClockStep(step));
+        }
+        let checked = self.heads.of(&head.timeline).map(|it| it.announced);
+        let checked = checked.collect();
+        Some(Session::resume(context, head, checked, self.since))
+    }
+
+    fn on_listing(&mut self, context: &mut Context, catalog: Catalog) {
+        self.has_listed = true;
+        let id = context.settings.cluster;
+        let Some(cluster) = catalog.clusters.into_iter().find(|it| it.id == id) else {
+            return;
+        };
+        let inventory = Inventory::new(cluster, &self.heads);
+        let mut timelines: Vec<_> = inventory.timelines().iter().collect();
+        timelines.sort_by_key(|it| Reverse(it.heartbeat));
+        for summary in timelines {
+            context.advance_clock(summary.heartbeat, context.now);
+            let path = &summary.timeline.path;
+            let mut segments = summary.timeline.segments.clone();
+            segments.sort_by_key(Object::last);
+            let segments = segments.split_off(segments.len().saturating_sub(SEGMENTS_MAX));
+            let Some(last) = segments.last() else {
+                continue;
+            };
+            let mut heads = self.heads.of(path);
+            if heads.all(|head| head.announced.index < last.last())
+                && is_open(&self.heads, path, context)
+                && self.headless.len() < HEADLESS_MAX
+            {
+                let head = Head {
+                    timeline: path.clone(),
+                    lineage: summary.lineage.clone(),
+                    founded: summary.founded,
+                    end: last.last(),
+                    complete: last.time.0,
+                    ..Head::default()
+                };
+                self.headless.push(Headless { head, segments });
+            }
+        }
+    }
+
+    fn on_segment(&mut self, content: Bytes) {
+        let mut timeline = self.headless.pop().expect("one of its segments was read");
+        let object = timeline.segments.pop().expect("it was read");
+        let Kind::Segment { first, last } = object.kind else {
+            return;
+        };
+        let Ok(segment) = Segment::read(&object.path, content, first, last) else {
+            return;
+        };
+        let position = &mut timeline.head.announced;
+        if position.index == 0 {
+            position.index = last;
+            position.term = segment.entries.last().map_or(0, |entry| entry.term);
+        }
+        match segment.entries.iter().rev().find_map(fingerprint) {
+            Some(found) => {
+                position.fingerprint = found;
+                self.candidates.push(Candidate {
+                    unchecked: vec![*position],
+                    head: timeline.head,
+                });
+            }
+            None if timeline.segments.is_empty() => {}
+            None => self.headless.push(timeline),
+        }
+    }
+
+    fn start(&self, context: &mut Context, position: Position) -> Box<Session> {
+        let (settings, founded) = (&context.settings, context.heartbeat);
+        let name = Timeline::begin(settings.cluster, settings.member, Moment(founded));
+        let timeline = format!("{name}-{:04x}", settings.writer & 0xffff);
+        let mut head = Head {
+            lineage: timeline.clone(),
+            founded,
+            timeline,
+            term: context.term(),
+            writer: settings.writer,
+            announced: position,
+            end: position.index,
+            complete: context.confirmed.unwrap_or_default().wall.0,
+            ..Head::default()
+        };
+        let predecessor = match &self.origin {
+            Origin::Elected => None,
+            Origin::Gap(old) => {
+                context.notices.push(Notice::Lost(format!(
+                    "entry {} was purged from the WAL before it was backed up",
+                    old.end + 1
+                )));
+                Some(old)
+            }
+            Origin::Overtaken(old, fork) => {
+                context.notices.push(Notice::Conflict(old.timeline.clone()));
+                head.fork = Some(fork.clone());
+                // If the clone has moved on to another timeline, the lineage is now the clone's.
+                let mut heads = self.heads.valid.iter();
+                let moved = heads.any(|it| it.lineage == old.lineage && it.timeline > old.timeline);
+                Some(old).filter(|_| !moved)
+            }
+            Origin::Cloned(old) => {
+                context.notices.push(Notice::Conflict(old.clone()));
+                None
+            }
+        };
+        if let Some(old) = predecessor {
+            (head.lineage, head.founded) = (old.lineage.clone(), old.founded);
+        }
+        Session::start(context, head, self.since)
+    }
+}
+
+/// Whether this leader may write to a timeline, provided that its log matches.
+fn is_open(heads: &Heads, timeline: &str, context: &Context) -> bool {
+    let is_earlier = |head: &Head| {
+        head.term < context.term()
+            || (head.term, head.writer) == (context.term(), context.settings.writer)
+    };
+    heads.fork_of(timeline).is_none() && heads.of(timeline).all(is_earlier)
+}
+
+fn candidates(heads: &Heads, context: &Context) -> Vec<Candidate> {
+    let mut candidates = Vec::new();
+    for head in &heads.valid {
+        if heads.latest(&head.timeline) != Some(head) || !is_open(heads, &head.timeline, context) {
+            continue;
+        }
+        // The latest writer has checked the positions before its own end.
+        let announced = heads.of(&head.timeline).map(|it| it.announced);
+        candidates.push(Candidate {
+            head: head.clone(),
+            unchecked: announced.filter(|it| it.index >= head.end).collect(),
+        });
+    }
+    candidates.sort_by_key(|candidate| candidate.head.heartbeat);
+    candidates
+}

@@ -1,0 +1,358 @@
+//! One leader's writes to one timeline, in rounds.
+//!
+//! ```text
+//!   announce the position in the own head ─► read all heads ─► upload up to it ─► record the end
+//! ```
+//!
+//! Every writer publishes its head before it reads the others', as in Dekker's algorithm. Of two
+//! concurrent writers at least one therefore sees the other, so entries of diverged logs never
+//! meet in one timeline, although the target offers no locks or conditional writes.
+
+use std::time::Duration;
+
+use quorate_proto::raftpb::Entry;
+
+use super::images::Images;
+use super::search::Origin;
+use super::seek::Seek;
+use super::upkeep::Upkeep;
+use super::{Action, Context, Notice, Outcome, unexpected};
+use crate::head::{Fork, Head, Heads, Position};
+use crate::moment::Moment;
+use crate::object::segment_path;
+use crate::segment::Builder;
+
+/// A round starts when an entry has waited this long, or a segment has this many bytes.
+const SEGMENT_AGE: Duration = Duration::from_secs(3);
+const SEGMENT_BYTES: usize = 8 << 20;
+
+/// An idle leader still updates its head, to show that the backup is complete.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Bounds a round, so that heartbeats continue during a catch-up.
+const SEGMENTS_PER_ROUND: usize = 16;
+
+/// The WAL thread does nothing else while it copies.
+const COPY_BYTES: u64 = 256 << 10;
+
+#[derive(Debug)]
+pub(super) struct Session {
+    /// The content of the next head.
+    head: Head,
+    /// The positions of earlier writers that were found in the own log. Unset once the heads,
+    /// read after the first own one was written, have shown no others.
+    claim: Option<Vec<Position>>,
+    is_new: bool,
+    /// Uploads may reach this entry: it was announced, and no other writer has appeared since.
+    cleared: u64,
+    step: Step,
+    /// The first entry that is neither uploaded nor in `segment`.
+    next: u64,
+    segment: Builder,
+    /// Whether the WAL no longer has `next`.
+    has_gap: bool,
+    uploads: usize,
+    /// When the last round ended, or when the backup fell behind if none has.
+    last_round: Duration,
+    is_round_due: bool,
+    /// `Head::end` as it is in the target.
+    recorded: Option<u64>,
+    images: Images,
+    upkeep: Upkeep,
+}
+
+#[derive(Debug)]
+enum Step {
+    /// Between rounds, entries are copied early, before a checkpoint can purge them.
+    Idle,
+    Seek(Seek),
+    Announce,
+    Check,
+    Fill,
+    Upload,
+    Record,
+}
+
+impl Session {
+    pub(super) fn start(context: &Context, head: Head, since: Duration) -> Box<Self> {
+        let mut session = Self::resume(context, head, Vec::new(), since);
+        session.is_new = true;
+        session.images.want(since);
+        session
+    }
+
+    pub(super) fn resume(
+        context: &Context,
+        head: Head,
+        checked: Vec<Position>,
+        since: Duration,
+    ) -> Box<Self> {
+        Box::new(Self {
+            claim: Some(checked),
+            is_new: false,
+            cleared: 0,
+            step: Step::Idle,
+            next: head.end + 1,
+            segment: Builder::default(),
+            has_gap: false,
+            uploads: 0,
+            last_round: since,
+            is_round_due: true,
+            recorded: None,
+            images: Images::default(),
+            upkeep: Upkeep::new(context),
+            head,
+        })
+    }
+
+    /// Abandons the round after a failure.
+    pub(super) fn restart(&mut self) {
+        self.step = Step::Idle;
+        self.is_round_due = true;
+    }
+
+    pub(super) fn start_round_now(&mut self) {
+        self.is_round_due = true;
+    }
+
+    pub(super) fn poll(&mut self, context: &Context) -> Option<Action> {
+        let applied = context.timestamps.applied();
+        if matches!(self.step, Step::Idle) && self.is_due(context) {
+            self.uploads = 0;
+            self.step = if self.claim.is_some() {
+                // A claim announces nothing new, in case it turns out to be a clone's.
+                Step::Announce
+            } else if applied > self.head.announced.index {
+                Step::Seek(Seek::new(applied))
+            } else if self.head.announced.index > self.cleared {
+                Step::Announce
+            } else {
+                Step::Check
+            };
+        }
+        if matches!(self.step, Step::Fill) && self.copy(self.cleared).is_none() {
+            self.step = match self.segment.range() {
+                Some(_) => Step::Upload,
+                None => Step::Record,
+            };
+        }
+        match &self.step {
+            Step::Idle => self.copy(applied),
+            Step::Seek(seek) => Some(seek.action()),
+            Step::Announce | Step::Record => Some(self.put_head(context)),
+            Step::Check => Some(Action::ReadHeads),
+            Step::Fill => self.copy(self.cleared),
+            Step::Upload => Some(self.put_segment(context)),
+        }
+    }
+
+    fn is_due(&self, context: &Context) -> bool {
+        let now = context.now.monotonic;
+        let waiting = self.oldest_waiting(context);
+        self.is_round_due
+            || self.has_gap
+            || self.segment.bytes() >= SEGMENT_BYTES
+            || waiting.is_some_and(|since| now >= since + SEGMENT_AGE)
+            || now >= self.last_round + HEARTBEAT_INTERVAL
+            || context.stop_at.is_some_and(|index| self.head.end < index)
+            || self
+                .images
+                .held()
+                .is_some_and(|index| self.cleared < index && index <= context.timestamps.applied())
+    }
+
+    fn oldest_waiting(&self, context: &Context) -> Option<Duration> {
+        let sample = context.timestamps.sample(self.head.end + 1)?;
+        Some(sample.until.monotonic)
+    }
+
+    fn copy(&self, last: u64) -> Option<Action> {
+        let has_room = self.segment.bytes() < SEGMENT_BYTES;
+        (self.next <= last && has_room && !self.has_gap).then_some(Action::CopyLog {
+            first: self.next,
+            last,
+            bytes_max: COPY_BYTES,
+        })
+    }
+
+    fn put_head(&mut self, context: &Context) -> Action {
+        self.head.heartbeat = context.heartbeat;
+        if let Some(complete) = context.timestamps.complete(self.head.end) {
+            self.head.complete = complete.0;
+        }
+        Action::Put(self.head.path(), self.head.to_bytes())
+    }
+
+    fn put_segment(&self, context: &Context) -> Action {
+        let (first, last) = self.segment.range().expect("it is not empty");
+        assert!(last <= self.cleared, "only announced entries are uploaded");
+        let sample = context.timestamps.sample(last).expect("it was applied");
+        let (revision, time) = (sample.revision, sample.until.wall);
+        let settings = &context.settings;
+        Action::Put(
+            segment_path(&self.head.timeline, first, last, revision, time),
+            self.segment
+                .finish(settings.cluster, settings.lease_ttl_min),
+        )
+    }
+
+    /// Returns the reason if the leader has to leave the timeline.
+    pub(super) fn complete(&mut self, context: &mut Context, outcome: Outcome) -> Option<Origin> {
+        match (&mut self.step, outcome) {
+            (Step::Idle | Step::Fill, Outcome::Entries(entries)) => self.collect(context, &entries),
+            (Step::Seek(seek), Outcome::Entries(entries)) => {
+                self.head.announced = seek.complete(&entries)?;
+                self.step = Step::Announce;
+            }
+            (Step::Announce, Outcome::Done) => {
+                self.recorded = Some(self.head.end);
+                self.step = Step::Check;
+            }
+            (Step::Check, Outcome::Heads(heads)) => return self.check(context, heads),
+            (Step::Upload, Outcome::Done) => self.on_uploaded(context),
+            (Step::Record, Outcome::Done) => {
+                self.recorded = Some(self.head.end);
+                self.end_round(context);
+                if self.has_gap && self.segment.range().is_none() {
+                    return Some(Origin::Gap(self.head.clone()));
+                }
+            }
+            (_, outcome) => unexpected(&outcome),
+        }
+        None
+    }
+
+    fn collect(&mut self, context: &Context, entries: &[Entry]) {
+        if entries.first().is_none_or(|entry| entry.index != self.next) {
+            self.has_gap = true;
+            return;
+        }
+        let floor = Moment(self.head.complete);
+        for entry in entries {
+            let (time, since) = context.timestamps.of(entry.index, entry.term, floor);
+            self.segment.add_with_time(entry, time, since);
+            self.next = entry.index + 1;
+        }
+    }
+
+    fn check(&mut self, context: &mut Context, heads: Heads) -> Option<Origin> {
+        context.observe_heads(&heads);
+        let own = &self.head;
+        let is_own = |head: &Head| (head.term, head.writer) == (own.term, own.writer);
+        let others = || heads.of(&own.timeline).filter(|head| !is_own(head));
+        let is_forked = heads.fork_of(&own.timeline).is_some();
+        let is_overtaken = others().any(|head| head.term >= own.term);
+        if let Some(checked) = &self.claim {
+            let is_checked = |head: &Head| checked.contains(&head.announced);
+            if is_forked || is_overtaken || !others().all(is_checked) {
+                return Some(Origin::Elected);
+            }
+        } else if is_overtaken {
+            let fork = Fork {
+                timeline: own.timeline.clone(),
+                shared: self.cleared,
+                end: own.end,
+                complete: own.complete,
+                heartbeat: own.heartbeat,
+            };
+            return Some(Origin::Overtaken(own.clone(), fork));
+        } else if is_forked {
+            return Some(Origin::Cloned(own.timeline.clone()));
+        }
+        let is_missing = !heads.of(&own.timeline).any(is_own);
+        self.upkeep.on_heads(context, own, heads, is_missing);
+        self.cleared = own.announced.index;
+        if self.claim.take().is_some() {
+            let (path, next) = (own.timeline.clone(), own.end + 1);
+            context.notices.push(if self.is_new {
+                Notice::Started(path, next)
+            } else {
+                Notice::Resumed(path, next)
+            });
+            self.step = Step::Idle;
+        } else {
+            self.step = Step::Fill;
+        }
+        None
+    }
+
+    fn on_uploaded(&mut self, context: &Context) {
+        let segment = std::mem::take(&mut self.segment);
+        self.images.on_segment(segment.bytes() as u64);
+        self.head.end = self.next - 1;
+        self.uploads += 1;
+        let is_busy = context.timestamps.applied() > self.head.end;
+        if self.next <= self.cleared && self.uploads < SEGMENTS_PER_ROUND {
+            self.step = Step::Fill;
+        } else if is_busy && !self.has_gap && context.stop_at.is_none() {
+            // The next round is near, and its announcement records the end too.
+            self.end_round(context);
+        } else {
+            self.step = Step::Record;
+        }
+    }
+
+    fn end_round(&mut self, context: &Context) {
+        self.step = Step::Idle;
+        self.last_round = context.now.monotonic;
+        self.is_round_due = false;
+    }
+
+    /// Whether the last round succeeded, and no other has started.
+    pub(super) fn is_between_rounds(&self) -> bool {
+        matches!(self.step, Step::Idle) && !self.is_round_due
+    }
+
+    pub(super) fn has_flushed(&self, index: u64) -> bool {
+        self.is_between_rounds() && self.recorded >= Some(index) && self.images.is_settled()
+    }
+
+    pub(super) fn behind_since(&self, context: &Context) -> Option<Duration> {
+        // A target that hangs or fails is reported on an idle cluster too.
+        let is_overdue = context.now.monotonic > self.last_round + 2 * HEARTBEAT_INTERVAL;
+        let stalled = (is_overdue || self.claim.is_some()).then_some(self.last_round);
+        let reasons = [self.oldest_waiting(context), self.images.wanted(), stalled];
+        reasons.into_iter().flatten().min()
+    }
+
+    pub(super) fn has_conflict(&self, context: &Context) -> bool {
+        self.upkeep.has_conflict(context)
+    }
+
+    pub(super) fn holds_image(&self) -> bool {
+        self.images.held().is_some()
+    }
+
+    pub(super) fn poll_image(&mut self, context: &Context, is_failing: bool) -> Option<Action> {
+        if self.claim.is_some() {
+            return None;
+        }
+        let timeline = &self.head.timeline;
+        self.images
+            .poll(context, timeline, self.cleared, is_failing)
+    }
+
+    pub(super) fn complete_image(
+        &mut self,
+        context: &mut Context,
+        result: Result<Outcome, String>,
+    ) {
+        self.images.complete(context, result);
+    }
+
+    pub(super) fn poll_upkeep(&mut self, context: &Context) -> Option<Action> {
+        if self.claim.is_some() || context.stop_at.is_some() {
+            return None;
+        }
+        self.upkeep.poll(context, &self.head, &self.images)
+    }
+
+    pub(super) fn complete_upkeep(
+        &mut self,
+        context: &mut Context,
+        result: Result<Outcome, String>,
+    ) {
+        self.upkeep
+            .complete(context, &self.head, &mut self.images, result);
+    }
+}

@@ -1,0 +1,284 @@
+//! The backup's guarantee under random faults: a restore gives what was acknowledged, or fails.
+//!
+//! `BACKUP_SEEDS=FIRST..END` runs other seeds.
+
+use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::time::Duration;
+
+use super::world::{State, TICK_MS, World};
+use crate::timestamps::PRECISION;
+use crate::writer::Notice;
+use crate::{Moment, Refusal, Target};
+
+const RETENTION: Duration = Duration::from_secs(60);
+const FAULTY_SECONDS: i64 = 180;
+
+/// Longer than any fault, plus the time that a leader needs to repair the backup.
+const QUIET_SECONDS: i64 = 110;
+
+/// Rare cases: retention by a deposed leader, overlapping segments, and copies that continue a
+/// timeline which the original has left.
+const RARE_SEEDS: [u64; 6] = [140, 274, 1199, 1227, 1619, 1897];
+
+struct Run {
+    world: World,
+    /// The cluster that the operator cares about. It outlives all others.
+    production: usize,
+    has_clones: bool,
+    has_deletions: bool,
+    /// The largest error of a clock, in milliseconds.
+    skew_max: i64,
+    /// States that a leader has reported as backed up, and when.
+    promised: Vec<(State, i64)>,
+    seen: BTreeMap<&'static str, u32>,
+}
+
+impl Run {
+    fn new(seed: u64) -> Self {
+        let mut world = World::new(seed, RETENTION);
+        world.is_flaky = world.random.one_in(2);
+        Self {
+            production: 0,
+            has_clones: world.random.one_in(2),
+            has_deletions: world.random.one_in(4),
+            skew_max: [0, 0, 3_000, 3_600_000][world.random.below(4) as usize],
+            promised: Vec::new(),
+            seen: BTreeMap::new(),
+            world,
+        }
+    }
+
+    fn count(&mut self, event: &'static str) {
+        *self.seen.entry(event).or_default() += 1;
+    }
+
+    fn describe(&self) {
+        let (now, skew) = (Moment(self.world.now), self.skew_max);
+        eprintln!("at {now}, production is {}, skew {skew}", self.production);
+        for (number, cluster) in self.world.clusters.iter().enumerate() {
+            let notices = cluster.notices.iter();
+            let notices = notices.filter(|it| !matches!(it, Notice::Failed(_) | Notice::Recovered));
+            let notices: Vec<_> = notices.collect();
+            eprintln!("cluster {number}, {:?}: {notices:?}", cluster.retention);
+        }
+        for it in self.world.inventory().timelines() {
+            let (name, heartbeat) = (it.name(), Moment(it.heartbeat));
+            eprintln!("{name}: of {}, alive until {heartbeat}", it.lineage);
+        }
+    }
+
+    fn inject_fault(&mut self) {
+        let world = &mut self.world;
+        let cluster = world.random.below(world.clusters.len() as u64) as usize;
+        let cluster = Some(cluster).filter(|it| world.clusters[*it].is_alive);
+        let cluster = cluster.unwrap_or(self.production);
+        let any = world.random.below(3) as usize;
+        let leader = world.clusters[cluster].leader;
+        let number = leader.filter(|_| !world.random.one_in(3)).unwrap_or(any);
+        let (now, ms) = (world.now, world.random.below(20_000) as i64);
+        let member = &mut world.clusters[cluster].members[number];
+        let applied = member.applied;
+        match world.random.below(14) {
+            0 => member.paused_until = now + ms,
+            1 => member.cut_off_until = now + ms,
+            2 => (member.cut_off_until, member.delayed_until) = (now + ms, now + ms / 2),
+            3 => world.crash(cluster, number, ms / 4),
+            4 => (0..3).for_each(|member| world.crash(cluster, member, ms / 4)),
+            5 => world.clusters[cluster].leader = None,
+            6 => world.outage_until = now + ms,
+            7 => member.purged = applied.saturating_sub(2),
+            8 => {
+                member.skew =
+                    world.random.below(2 * self.skew_max as u64 + 1) as i64 - self.skew_max
+            }
+            9 | 10 if self.has_clones && world.clusters.len() < 4 => {
+                let clone = if world.random.one_in(2) {
+                    world.add_copy(cluster, applied)
+                } else {
+                    let state = world.clusters[cluster].state_at(applied);
+                    world.add_restored(state, Duration::from_secs(1))
+                };
+                // A copy shares a timeline with its original at first, and so its retention.
+                let is_drill = world.clusters[cluster].retention != RETENTION;
+                if world.random.one_in(3) && !is_drill {
+                    world.clusters[clone].retention = RETENTION;
+                    world.destroy(std::mem::replace(&mut self.production, clone));
+                }
+            }
+            11 if cluster != self.production => world.destroy(cluster),
+            12 if self.has_deletions => {
+                let at = world.random.below(world.objects.len() as u64 + 1) as usize;
+                let path = world.objects.keys().nth(at).cloned();
+                world.objects.retain(|it, _| Some(it) != path.as_ref());
+            }
+            13 if self.has_deletions && world.random.one_in(2) => world.objects.clear(),
+            _ => {}
+        }
+    }
+
+    fn record_promise(&mut self) {
+        let cluster = &self.world.clusters[self.production];
+        let Some(leader) = cluster.leader else { return };
+        let state = cluster.state_at(cluster.members[leader].applied);
+        let is_current = state == cluster.state();
+        if is_current
+            && cluster
+                .writer()
+                .is_some_and(|it| it.behind_since().is_none() && it.context.term.is_some())
+        {
+            self.promised.retain(|it| it.0 != state);
+            self.promised.push((state, self.world.now));
+        }
+    }
+
+    /// No timeline mixes logs, and retention keeps what was promised.
+    fn check_timelines(&mut self) {
+        let (world, inventory) = (&self.world, self.world.inventory());
+        let names = || inventory.timelines().iter().map(|it| Some(it.name()));
+        for name in names() {
+            if let Ok((state, _)) = world.restore(&inventory, Target::Newest, name) {
+                let mut clusters = world.clusters.iter();
+                assert!(clusters.any(|it| it.has_had(state)), "{name:?} is mixed");
+            }
+        }
+        let oldest = world.now - RETENTION.as_millis() as i64 + 2 * self.skew_max;
+        let kept = self.promised.iter().find(|it| it.1 > oldest);
+        if let Some(&(state, _)) = kept.filter(|_| !self.has_deletions) {
+            let restore = |name| world.restore(&inventory, Target::Revision(state.revision), name);
+            let is_kept = names().any(|name| restore(name).is_ok_and(|it| it.0 == state));
+            assert!(is_kept, "{state:?} was lost within the retention");
+            self.count("kept");
+        }
+    }
+
+    /// With a single cluster, every restore without `--timeline` is exact.
+    fn check_restores(&mut self) {
+        let time = self.world.now - self.world.random.below(70_000) as i64;
+        let (world, inventory) = (&self.world, self.world.inventory());
+        let cluster = &world.clusters[0];
+        if let (Ok((state, _)), Some(promised)) = (
+            world.restore(&inventory, Target::Newest, None),
+            self.promised.last().filter(|_| !self.has_deletions),
+        ) {
+            assert!(state.revision >= promised.0.revision, "{state:?} is stale");
+        }
+        let at = |time| {
+            let index = cluster.log.partition_point(|it| it.at <= time);
+            cluster.state_at(index as u64)
+        };
+        let revision = Target::Revision(at(time).revision);
+        if let Ok((state, _)) = world.restore(&inventory, revision, None) {
+            assert_eq!(state, at(time));
+        }
+        let event = match world.restore(&inventory, Target::Moment(Moment(time)), None) {
+            Ok((state, warnings)) => {
+                let earliest = at(time - PRECISION.as_millis() as i64 - self.skew_max);
+                let has_warned = warnings.iter().any(|it| it.contains("only until"));
+                assert!(cluster.has_had(state));
+                assert!(
+                    state.revision <= at(time + self.skew_max).revision,
+                    "{time}"
+                );
+                assert!(state.revision >= earliest.revision || has_warned, "{time}");
+                "time restored"
+            }
+            Err(Refusal::UnknownTime { .. }) => "unknown time",
+            Err(Refusal::ClockWentBack { .. }) => "clock went back",
+            Err(_) => "other refusal",
+        };
+        self.count(event);
+    }
+
+    fn run(&mut self) {
+        let mut write_every = 1;
+        for tick in 0..FAULTY_SECONDS * 1000 / TICK_MS {
+            if self.world.random.one_in(150) {
+                write_every = [2, 20, u64::MAX][self.world.random.below(3) as usize];
+            }
+            if self.world.random.one_in(60) {
+                self.inject_fault();
+            }
+            for cluster in 0..self.world.clusters.len() {
+                let it = &self.world.clusters[cluster];
+                let leader = it.leader.map(|leader| &it.members[leader]);
+                if leader.is_some_and(|it| it.is_connected(self.world.now))
+                    && self.world.random.one_in(write_every)
+                {
+                    self.world.write(cluster);
+                }
+            }
+            self.world.tick();
+            self.record_promise();
+            if tick % 40 == 0 {
+                self.check_timelines();
+                if self.world.clusters.len() == 1 {
+                    self.check_restores();
+                }
+            }
+        }
+        self.check_recovery();
+    }
+
+    /// Once the faults have ended, the latest state is restorable, or a conflict is reported.
+    fn check_recovery(&mut self) {
+        let (world, production) = (&mut self.world, self.production);
+        let clones = (0..world.clusters.len()).filter(|it| *it != production);
+        clones.for_each(|clone| world.destroy(clone));
+        world.is_flaky = false;
+        world.run(QUIET_SECONDS);
+        let cluster = &world.clusters[production];
+        let writer = cluster.writer().expect("there is a leader");
+        assert_eq!(writer.behind_since(), None);
+        let is_plain = !self.has_clones && !self.has_deletions && self.skew_max == 0;
+        let is_missing = |it: &&Notice| matches!(it, Notice::Lost(why) if why.contains("missing"));
+        let false_alarm = cluster.notices.iter().find(is_missing).filter(|_| is_plain);
+        assert_eq!(false_alarm, None);
+        let event = match world.restored(Target::Newest) {
+            Err(Refusal::Rivals(..)) if writer.has_conflict() && !is_plain => "rivals",
+            restored => {
+                assert_eq!(restored, Ok(cluster.state()));
+                assert!(!writer.has_conflict());
+                "recovered"
+            }
+        };
+        let events = cluster.notices.iter().filter_map(|notice| match notice {
+            Notice::Removed(_) => Some("removed"),
+            Notice::Lost(_) => Some("lost"),
+            Notice::Conflict(_) => Some("conflict"),
+            _ => None,
+        });
+        let events: Vec<_> = events.chain([event]).collect();
+        events.into_iter().for_each(|event| self.count(event));
+    }
+}
+
+#[test]
+fn a_restore_gives_what_was_acknowledged_or_fails() {
+    let chosen = std::env::var("BACKUP_SEEDS").ok();
+    let (first, end) = chosen.as_deref().map_or(("0", "100"), |it| {
+        it.split_once("..").expect("BACKUP_SEEDS=FIRST..END")
+    });
+    let mut seen = BTreeMap::<_, u32>::new();
+    let mut failed = Vec::new();
+    let seeds = first.parse::<u64>().expect("a seed")..end.parse().expect("a seed");
+    for seed in seeds.chain(RARE_SEEDS.into_iter().filter(|_| chosen.is_none())) {
+        let mut run = Run::new(seed);
+        if catch_unwind(AssertUnwindSafe(|| run.run())).is_err() {
+            run.describe();
+            eprintln!("reproduce with BACKUP_SEEDS={seed}..{}", seed + 1);
+            failed.push(seed);
+        }
+        for (event, count) in run.seen {
+            *seen.entry(event).or_default() += count;
+        }
+    }
+    println!("{seen:?}");
+    assert!(failed.is_empty(), "seeds {failed:?} failed");
+    if chosen.is_none() {
+        for event in ["kept", "removed", "lost", "conflict", "unknown time"] {
+            assert!(seen.contains_key(event), "never seen: {event}");
+        }
+        assert!(seen["time restored"] > seen["other refusal"], "{seen:?}");
+    }
+}

@@ -1,0 +1,282 @@
+//! Audits and retention: a leader checks that the target still holds what was written, and
+//! deletes what has expired.
+//!
+//! Retention deletes only in the leader's own lineage, and only objects before an image that the
+//! same listing showed. Such a deletion stays safe however long it is delayed.
+
+use std::time::Duration;
+
+use super::images::Images;
+use super::{Action, Context, Notice, Outcome, unexpected};
+use crate::catalog::{Cluster, Timeline, expired};
+use crate::head::{Head, Heads, is_head};
+use crate::inventory::{CONCURRENT_MS, Inventory, Summary};
+use crate::object::Object;
+
+/// How often the newest image is checked, and the shortest time between two audits.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Spaces audits so that they list one page of 1,000 objects every five seconds on average.
+const AUDIT_INTERVAL_PER_OBJECT: Duration = Duration::from_millis(5);
+
+/// A new writer deletes nothing for this long. If it is a clone, the original reclaims the
+/// timeline first.
+const RETENTION_DELAY: Duration = Duration::from_secs(20);
+
+/// Deletions usually fail for lack of a permission, which a quick retry does not change.
+const REMOVE_RETRY_INTERVAL: Duration = Duration::from_secs(600);
+
+/// How long another cluster counts as running after its last heartbeat was seen.
+const CONFLICT_DURATION: Duration = Duration::from_secs(60);
+
+#[derive(Debug, Default)]
+pub(super) struct Upkeep {
+    step: Step,
+    /// The heads as the last round read them.
+    heads: Heads,
+    check_at: Duration,
+    audit_at: Duration,
+    remove_at: Duration,
+    /// The result of the last audit's retention.
+    expired: Vec<String>,
+    /// The oldest image that the last audit found.
+    oldest: Option<Object>,
+    /// The first missing entry that was reported.
+    missing: Option<u64>,
+    has_audited: bool,
+    /// When a heartbeat of another cluster was last seen.
+    rival_seen: Option<Duration>,
+    /// Whether a restore without `--timeline` would not use this lineage.
+    is_passed_over: bool,
+}
+
+#[derive(Debug, Default)]
+enum Step {
+    #[default]
+    Idle,
+    Probe,
+    /// Holds what was known before the listing began, since later uploads may be missing from it.
+    List {
+        end: u64,
+        image: Option<Object>,
+        heads: Heads,
+    },
+    Remove(usize),
+}
+
+impl Upkeep {
+    pub(super) fn new(context: &Context) -> Self {
+        Self {
+            remove_at: context.now.monotonic + RETENTION_DELAY,
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn on_heads(
+        &mut self,
+        context: &mut Context,
+        own: &Head,
+        heads: Heads,
+        is_own_missing: bool,
+    ) {
+        if is_own_missing {
+            (self.check_at, self.audit_at) = (Duration::ZERO, Duration::ZERO);
+        }
+        let has_advanced = |head: &&Head| {
+            let mut known = self.heads.of(&head.timeline);
+            head.timeline != own.timeline
+                && head.writer != own.writer
+                && known.all(|known| known.heartbeat < head.heartbeat)
+        };
+        if !self.heads.valid.is_empty()
+            && let Some(rival) = heads.valid.iter().find(has_advanced)
+        {
+            if !self.has_conflict(context) {
+                let timeline = rival.timeline.clone();
+                context.notices.push(Notice::Conflict(timeline));
+            }
+            self.rival_seen = Some(context.now.monotonic);
+        }
+        self.heads = heads;
+    }
+
+    pub(super) fn has_conflict(&self, context: &Context) -> bool {
+        let is_recent = |seen| context.now.monotonic < seen + CONFLICT_DURATION;
+        self.is_passed_over || self.rival_seen.is_some_and(is_recent)
+    }
+
+    pub(super) fn poll(
+        &mut self,
+        context: &Context,
+        own: &Head,
+        images: &Images,
+    ) -> Option<Action> {
+        let now = context.now.monotonic;
+        if !self.expired.is_empty() {
+            let objects = self.expired.iter().filter(|it| !is_head(it));
+            self.step = Step::Remove(objects.count());
+            return Some(Action::Remove(std::mem::take(&mut self.expired)));
+        }
+        if now < self.check_at {
+            return None;
+        }
+        self.check_at = now + CHECK_INTERVAL;
+        if now < self.audit_at {
+            let path = images.newest()?.path.clone();
+            self.step = Step::Probe;
+            return Some(Action::Probe(path));
+        }
+        self.step = Step::List {
+            end: own.end,
+            image: images.newest().cloned(),
+            heads: self.heads.clone(),
+        };
+        Some(Action::List)
+    }
+
+    pub(super) fn complete(
+        &mut self,
+        context: &mut Context,
+        own: &Head,
+        images: &mut Images,
+        result: Result<Outcome, String>,
+    ) {
+        match (std::mem::take(&mut self.step), result) {
+            (Step::Probe, Ok(Outcome::Exists(true))) | (Step::Remove(0), Ok(_)) => {}
+            (Step::Probe, Ok(Outcome::Exists(false))) => {
+                (self.check_at, self.audit_at) = (Duration::ZERO, Duration::ZERO);
+            }
+            (Step::List { end, image, heads }, Ok(Outcome::Catalog(catalog))) => {
+                // A listing cannot judge an image that was stored while it ran.
+                if image.as_ref() == images.newest() {
+                    let id = context.settings.cluster;
+                    let cluster = catalog.clusters.into_iter().find(|it| it.id == id);
+                    let timelines = cluster.map(|it| it.timelines).unwrap_or_default();
+                    let inventory = Inventory::new(Cluster { id, timelines }, &heads);
+                    self.audit(context, own, end, images, &inventory);
+                }
+            }
+            (Step::Remove(count), Ok(_)) => context.notices.push(Notice::Removed(count)),
+            (Step::Remove(_), Err(error)) => {
+                context.notices.push(Notice::RemoveFailed(error));
+                self.remove_at = context.now.monotonic + REMOVE_RETRY_INTERVAL;
+            }
+            (_, Err(error)) => context.notices.push(Notice::Failed(error)),
+            (_, Ok(outcome)) => unexpected(&outcome),
+        }
+    }
+
+    fn audit(
+        &mut self,
+        context: &mut Context,
+        own: &Head,
+        end: u64,
+        images: &mut Images,
+        inventory: &Inventory,
+    ) {
+        let (now, all) = (context.now.monotonic, inventory.timelines());
+        let objects = all
+            .iter()
+            .map(|it| it.timeline.segments.len())
+            .sum::<usize>();
+        let objects = u32::try_from(objects).unwrap_or(u32::MAX);
+        self.audit_at = now + AUDIT_INTERVAL_PER_OBJECT * objects;
+        let others = all.iter().filter(|it| it.lineage != own.lineage);
+        if let Some(latest) = others.clone().map(|it| it.heartbeat).max() {
+            context.advance_clock(latest, context.now);
+        }
+        let foreign = others.filter(|it| it.timeline.newest().is_some());
+        let foreign: Vec<_> = foreign.map(|it| it.timeline.path.clone()).collect();
+        if !std::mem::replace(&mut self.has_audited, true) && !foreign.is_empty() {
+            context.notices.push(Notice::Foreign(foreign));
+        }
+
+        let empty = Timeline::empty(&own.timeline);
+        let summary = all.iter().find(|it| it.timeline.path == own.timeline);
+        let timeline = summary.map_or(&empty, |it| &it.timeline);
+        if !self.check_objects(context, timeline, end, images) {
+            return;
+        }
+        self.is_passed_over = inventory.eligible().pop().is_none_or(|newest| {
+            newest.lineage != own.lineage || inventory.check_unrivaled(newest).is_err()
+        });
+        if now >= self.remove_at {
+            self.retain(context, own, timeline, inventory);
+        }
+    }
+
+    /// Reports missing objects, and returns whether the latest state can be restored.
+    fn check_objects(
+        &mut self,
+        context: &mut Context,
+        timeline: &Timeline,
+        end: u64,
+        images: &mut Images,
+    ) -> bool {
+        let missing_after = |image: &Object| {
+            let missing = timeline.missing_after(image.last(), end);
+            missing.filter(|missing| *missing <= end)
+        };
+        let oldest = timeline.images.first();
+        let missing = oldest.and_then(missing_after);
+        let lost_image = self.oldest.take().or_else(|| images.newest().cloned());
+        // Retention, by this leader or a deposed one, leaves an image that is old enough.
+        let retention = context.settings.retention.unwrap_or(Duration::MAX);
+        let is_too_new = |image: &Object| context.now.wall.since(image.time) < retention;
+        let lost_image = lost_image
+            .filter(|known| oldest.is_none_or(|it| it.kind > known.kind && is_too_new(it)));
+        let reason = if let Some(image) = lost_image {
+            Some(format!("{} is missing from the target", image.path))
+        } else if let Some(index) = missing.filter(|_| missing != self.missing) {
+            let path = &timeline.path;
+            Some(format!(
+                "the segment with entry {index} is missing from {path}"
+            ))
+        } else {
+            None
+        };
+        context.notices.extend(reason.map(Notice::Lost));
+        (self.oldest, self.missing) = (oldest.cloned(), missing);
+
+        let newest = timeline.images.last();
+        let Some(newest) = newest.filter(|image| missing_after(image).is_none()) else {
+            images.want(context.now.monotonic);
+            return false;
+        };
+        let (segments, _) = timeline.after(newest.last());
+        images.found(newest, segments.iter().map(|it| it.bytes).sum());
+        true
+    }
+
+    fn retain(&mut self, context: &Context, own: &Head, timeline: &Timeline, all: &Inventory) {
+        // A predecessor that is still being written has been taken over by a clone.
+        let started = Timeline::started(&own.timeline).unwrap_or_default().0;
+        let is_predecessor = |it: &&Summary| {
+            it.lineage == own.lineage
+                && it.timeline.path < own.timeline
+                && it.original().heartbeat <= started.saturating_add(CONCURRENT_MS)
+        };
+        let predecessors = all.timelines().iter().filter(is_predecessor);
+        let mut lineage: Vec<_> = predecessors.map(|it| &it.timeline).collect();
+        lineage.push(timeline);
+
+        let settings = &context.settings;
+        let objects = settings.retention.map(|retention| {
+            expired(
+                &lineage,
+                context.now.wall,
+                retention,
+                settings.image_interval,
+            )
+        });
+        let objects = objects.unwrap_or_default();
+        self.expired = objects.iter().map(|it| it.path.clone()).collect();
+
+        // A head outlives its objects, which would otherwise look like another lineage. A head
+        // that records a fork outlives the forked timeline.
+        let emptied = lineage.iter().take_while(|it| it.newest().is_none());
+        let heads = emptied.flat_map(|it| self.heads.of(&it.path));
+        let superseded = self.heads.of(&own.timeline).filter(|it| it.term < own.term);
+        self.expired.extend(heads.chain(superseded).map(Head::path));
+    }
+}
