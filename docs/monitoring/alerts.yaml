@@ -207,3 +207,29 @@ groups:
         annotations:
           summary: "The backup lacks the writes of the last {{ $value }} s."
           description: "The place that --backup-dir names is full, slow or away. The log of {{ $labels.instance }} says why."
+
+      - alert: QuorateBackupFailing
+        expr: |
+          increase(quorate_backup_failures_total{job=~".*(quorate|etcd).*"}[5m]) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "Backup operations of {{ $labels.instance }} keep failing."
+          description: "Full backups or audits may be failing while the log is still uploaded. The member's log gives the cause."
+
+      - alert: QuorateBackupHistoryLost
+        expr: |
+          increase(quorate_backup_losses_total{job=~".*(quorate|etcd).*"}[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Some revisions within the backup retention can no longer be restored."
+          description: "The log of {{ $labels.instance }} names what is missing. Run quorateutl backup verify --all."
+
+      - alert: QuorateBackupConflict
+        expr: |
+          quorate_backup_conflict{job=~".*(quorate|etcd).*"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Two clusters with the same id share the backup target of {{ $labels.instance }}."
+          description: "Give the other cluster its own --backup-dir, and remove its timelines. quorateutl backup list shows them."

@@ -5,7 +5,7 @@ use std::io::Read as _;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_backup::{Moment, Place, Upload, image_path};
+use quorate_backup::{Moment, Place, Upload};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::event_loop::EventLoop;
@@ -18,21 +18,13 @@ const PIECE_BYTES: usize = 1 << 20;
 
 /// Where an image can be had, from any thread.
 #[derive(Clone, Debug)]
-pub(super) struct Images(mpsc::UnboundedSender<oneshot::Sender<Result<Image, String>>>);
+pub(super) struct Images(mpsc::UnboundedSender<oneshot::Sender<Result<Taken, String>>>);
 
 /// An image, and the moment that it shows.
 #[derive(Debug)]
 pub(super) struct Taken {
     pub(super) image: Image,
     pub(super) time: Moment,
-}
-
-/// An image that is in its place.
-#[derive(Clone, Debug)]
-pub(super) struct Stored {
-    pub(super) timeline: String,
-    pub(super) time: Moment,
-    pub(super) bytes: u64,
 }
 
 impl Images {
@@ -42,6 +34,8 @@ impl Images {
         tokio::spawn(async move {
             while let Some(answer) = asked.recv().await {
                 let made = make_image(&event_loop).await;
+                let time = Moment::now();
+                let made = made.map(|image| Taken { image, time });
                 // Who asked may have ended.
                 let _ = answer.send(made.map_err(|status| status.message().to_owned()));
             }
@@ -54,24 +48,20 @@ impl Images {
         let (answer, made) = oneshot::channel();
         let ends = || "the member ends".to_owned();
         self.0.send(answer).map_err(|_| ends())?;
-        let image = made.await.map_err(|_| ends())??;
-        let time = Moment::now();
-        Ok(Taken { image, time })
+        made.await.map_err(|_| ends())?
     }
 }
 
-/// Writes an image into a timeline.
+/// Uploads an image, and returns its size.
 pub(super) async fn store(
-    taken: Taken,
+    image: Image,
     place: &Place,
-    timeline: &str,
+    path: &str,
     metrics: &Arc<Metrics>,
-) -> Result<Stored, String> {
-    let Taken { image, time } = taken;
-    let path = image_path(timeline, image.index.0, image.revision.0, time);
+) -> Result<u64, String> {
     let mut storing = Storing {
         place,
-        path: &path,
+        path,
         upload: None,
         metrics: &metrics.work.backups,
         bytes: 0,
@@ -86,11 +76,7 @@ pub(super) async fn store(
                 storing.write(Bytes::copy_from_slice(&digest)).await?;
                 let bytes = storing.bytes;
                 storing.finish().await?;
-                return Ok(Stored {
-                    timeline: timeline.to_owned(),
-                    time,
-                    bytes,
-                });
+                return Ok(bytes);
             }
             Some(Piece::Failed(reason)) => return Err(reason),
             None => return Err("the image was cut off".to_owned()),

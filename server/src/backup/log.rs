@@ -6,6 +6,7 @@ use quorate_core::replica::{Copied, Work};
 use quorate_core::types::Index;
 use quorate_proto::raftpb::Entry;
 use tokio::sync::mpsc;
+use tracing::warn;
 
 use crate::queue::Queue;
 
@@ -35,17 +36,10 @@ impl Log {
         });
         let copied = self.copied.recv().await.ok_or("the member ends")?;
         assert_eq!(copied.first, first, "one question at a time");
-        copied.entries.map_err(|error| error.to_string())
-    }
-
-    /// Whether these entries are in this log, too.
-    pub(super) async fn holds(&mut self, entries: &[Entry]) -> Result<bool, String> {
-        let (Some(first), Some(last)) = (entries.first(), entries.last()) else {
-            return Ok(true);
-        };
-        let (first, last) = (Index(first.index), Index(last.index));
-        let own = self.copy(first, last, u64::MAX).await?;
-        let parts = |entry: &Entry| (entry.index, entry.term, entry.kind().ok(), entry.payload());
-        Ok(own.iter().map(parts).eq(entries.iter().map(parts)))
+        // An entry that cannot be read is as lost to the backup as one that was purged.
+        Ok(copied.entries.unwrap_or_else(|error| {
+            warn!(entry = first.0, %error, "cannot read the WAL for the backup");
+            Vec::new()
+        }))
     }
 }

@@ -1,29 +1,34 @@
 //! Backups that make themselves, while this member leads.
 //!
 //! ```text
-//!   log thread ──► copies of what is applied ──► Line: a segment every few seconds ─┐
-//!   main thread ─► an image, when one is due ──► as it is made ─────────────────────┴─► Place
+//!   main thread ─► status observations ─► Writer (sans-IO) ─► actions ─► Driver ─► Place
+//!   log thread ──► copies of applied entries ─────────────────────────────┤
+//!   main thread ─► images ────────────────────────────────────────────────┘
 //! ```
 //!
 //! All of it happens on a thread that nothing waits for. A place that is slow, full or away costs the member neither time
 //! nor memory: at most one segment waits, and what is in the log meanwhile is read from there later.
 
+mod driver;
 mod images;
-mod line;
 mod log;
-mod writer;
+mod observer;
+mod report;
 
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_backup::writer::{Settings, Writer};
 use quorate_core::replica::{Copied, Work};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Mutex, mpsc, oneshot};
 use tracing::warn;
 
+use self::driver::{Driver, Executor};
 use self::images::Images;
 use self::log::Log;
-use self::writer::Writer;
+use self::observer::Observer;
+use self::report::Reporter;
 use crate::config::{Backups, Config};
 use crate::event_loop::EventLoop;
 use crate::host;
@@ -51,18 +56,31 @@ impl Backup {
     ) -> io::Result<Self> {
         let state = Arc::clone(event_loop.state());
         state.metrics.work.backups.is_wanted.set(1);
-        let images = Images::serve(event_loop.clone());
-        let writer = Writer::new(
-            asked.clone(),
-            config.min_lease_ttl(),
-            state,
-            Log::new(log, copied),
-            images,
-        );
+        let mut settings = Settings::default();
+        settings.cluster = state.cluster.0;
+        settings.member = state.member.0;
+        settings.writer = host::entropy();
+        settings.lease_ttl_min = config.min_lease_ttl();
+        settings.image_interval = asked.image_interval;
+        settings.retention = asked.kept;
+        let (observer, observations) = Observer::start(event_loop);
+        let driver = Driver {
+            writer: Writer::new(settings),
+            observer,
+            observations,
+            reporter: Reporter::new(asked.address.clone(), Arc::clone(&state.metrics)),
+            executor: Arc::new(Executor {
+                place: asked.place.clone(),
+                state,
+                log: Mutex::new(Log::new(log, copied)),
+                images: Images::serve(event_loop.clone()),
+                taken: Mutex::default(),
+            }),
+        };
         let (stop, stopped) = oneshot::channel();
         let (end, ended) = oneshot::channel();
         let run = move || async move {
-            writer.run(stopped).await;
+            driver.run(stopped).await;
             // Nobody may wait for it.
             let _ = end.send(());
         };

@@ -16,6 +16,10 @@ pub struct BackupMetrics {
     pub failures: Counter,
     /// When the last full image was taken that is there, in seconds since 1970.
     pub image_taken: Gauge,
+    /// How often this member found that part of the backup history is lost.
+    pub(crate) losses: Counter,
+    /// Whether another cluster with the same id interferes with this leader's backups.
+    pub(crate) conflict: Gauge,
     /// Since when the oldest write waits that is not backed up.
     behind: Mutex<Option<Instant>>,
 }

@@ -258,6 +258,16 @@ impl Metrics {
             "Attempts to write the backup that failed.",
             backups.failures.value(),
         );
+        out.counter(
+            "quorate_backup_losses_total",
+            "Times that objects were missing from the backup, or entries were purged before their upload.",
+            backups.losses.value(),
+        );
+        out.gauge(
+            "quorate_backup_conflict",
+            "Whether another cluster with the same id interferes with this leader's backups.",
+            backups.conflict.value() as f64,
+        );
         out.gauge(
             "quorate_backup_image_timestamp_seconds",
             "When this member took its last full image that is in the backup, in seconds since 1970.",

@@ -1,0 +1,160 @@
+//! Executes the actions of the backup protocol's state machine. It makes no decisions itself.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_backup::writer::{Action, Lane, Outcome, Writer};
+use quorate_backup::{Observation, Place, PlaceError};
+use quorate_core::types::Index;
+use tokio::runtime::Handle;
+use tokio::sync::{Mutex, mpsc, oneshot};
+use tokio::task::{JoinSet, spawn_blocking};
+use tokio::time::{MissedTickBehavior, interval};
+use tracing::warn;
+
+use super::images::{Images, Taken, store};
+use super::log::Log;
+use super::observer::Observer;
+use super::report::Reporter;
+use crate::state::ServerState;
+
+/// How often the state machine gets new observations.
+const TICK: Duration = Duration::from_millis(100);
+
+#[derive(Debug)]
+pub(super) struct Driver {
+    pub(super) writer: Writer,
+    pub(super) observer: Observer,
+    pub(super) observations: mpsc::UnboundedReceiver<Observation>,
+    pub(super) reporter: Reporter,
+    pub(super) executor: Arc<Executor>,
+}
+
+/// Everything that actions operate on.
+#[derive(Debug)]
+pub(super) struct Executor {
+    pub(super) place: Place,
+    pub(super) state: Arc<ServerState>,
+    pub(super) log: Mutex<Log>,
+    pub(super) images: Images,
+    /// The image between `TakeImage` and `UploadImage`.
+    pub(super) taken: Mutex<Option<Taken>>,
+}
+
+impl Driver {
+    /// Runs until it is stopped and the final upload has succeeded or failed.
+    pub(super) async fn run(mut self, mut stopped: oneshot::Receiver<()>) {
+        let mut ticks = interval(TICK);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut running = JoinSet::new();
+        let mut is_stopping = false;
+        while !self.writer.is_stopped() {
+            while let Some((lane, action)) = self.writer.poll(self.observer.now()) {
+                running.spawn(run_action(Arc::clone(&self.executor), lane, action));
+            }
+            tokio::select! {
+                _ = &mut stopped, if !is_stopping => {
+                    is_stopping = true;
+                    self.receive_observations();
+                    self.writer.observe(&self.observer.observe(None));
+                    self.writer.stop();
+                }
+                Some(finished) = running.join_next() => {
+                    let (lane, result) = finished.expect("an action's panic is its result");
+                    self.receive_observations();
+                    self.writer.complete(self.observer.now(), lane, result);
+                }
+                _ = ticks.tick() => self.receive_observations(),
+            }
+            self.reporter.report(&mut self.writer, &self.observer);
+        }
+    }
+
+    fn receive_observations(&mut self) {
+        while let Ok(observation) = self.observations.try_recv() {
+            self.writer.observe(&observation);
+        }
+    }
+}
+
+/// Operations on a directory block, so they get their own thread: a hung mount must not stop
+/// the other lanes or the metrics.
+async fn run_action(
+    executor: Arc<Executor>,
+    lane: Lane,
+    action: Action,
+) -> (Lane, Result<Outcome, String>) {
+    let blocks = executor.place.folder().is_some() && !matches!(action, Action::CopyLog { .. });
+    let execution = async move { executor.execute(action).await };
+    let task = if blocks {
+        spawn_blocking(move || Handle::current().block_on(execution))
+    } else {
+        tokio::spawn(execution)
+    };
+    (lane, task.await.map_err(|it| it.to_string()).flatten())
+}
+
+impl Executor {
+    async fn execute(&self, action: Action) -> Result<Outcome, String> {
+        match action {
+            Action::CopyLog {
+                first,
+                last,
+                bytes_max,
+            } => {
+                let mut log = self.log.lock().await;
+                let entries = log.copy(Index(first), Index(last), bytes_max).await?;
+                Ok(Outcome::Entries(entries))
+            }
+            Action::TakeImage => {
+                let taken = self.images.take().await?;
+                let outcome = Outcome::Taken {
+                    index: taken.image.index.0,
+                    revision: taken.image.revision.0,
+                    time: taken.time,
+                };
+                *self.taken.lock().await = Some(taken);
+                Ok(outcome)
+            }
+            Action::UploadImage(path) => {
+                // First, because abandoned uploads may be what keeps the image from fitting.
+                if let Err(error) = self.place.sweep(self.state.cluster.0) {
+                    warn!(%error, "cannot remove abandoned uploads");
+                }
+                let taken = self.taken.lock().await.take();
+                let image = taken.expect("an image is taken before its upload").image;
+                let bytes = store(image, &self.place, &path, &self.state.metrics).await?;
+                Ok(Outcome::Uploaded(bytes))
+            }
+            Action::DiscardImage => {
+                self.taken.lock().await.take();
+                Ok(Outcome::Done)
+            }
+            action => self.access(action).await.map_err(|it| it.to_string()),
+        }
+    }
+
+    /// Executes an action that involves only the target.
+    async fn access(&self, action: Action) -> Result<Outcome, PlaceError> {
+        let (place, cluster) = (&self.place, self.state.cluster.0);
+        Ok(match action {
+            Action::ReadHeads => Outcome::Heads(place.heads(cluster).await?),
+            Action::List => Outcome::Catalog(place.catalog(Some(cluster)).await?),
+            Action::Read(path) => Outcome::Content(place.read(&path).await?),
+            Action::Probe(path) => Outcome::Exists(place.contains(&path).await?),
+            Action::Put(path, content) => {
+                let bytes = content.len() as u64;
+                place.put(&path, content).await?;
+                self.state.metrics.work.backups.bytes.add(bytes);
+                Outcome::Done
+            }
+            Action::Remove(paths) => {
+                for path in paths {
+                    place.remove(&path).await?;
+                }
+                Outcome::Done
+            }
+            action => unreachable!("the driver does not know {action:?}"),
+        })
+    }
+}

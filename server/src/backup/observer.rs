@@ -1,0 +1,87 @@
+//! Observes the member's status for the backup, on the main thread.
+//!
+//! The observations give entries their timestamps, so they run on followers too and never wait
+//! for the backup thread or the target.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use quorate_backup::{Moment, Now, Observation};
+use quorate_core::boundary::Request;
+use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
+
+use crate::event_loop::EventLoop;
+use crate::state::ServerState;
+
+/// The shortest time between two observations, and so the usual precision of `--time`.
+const CHANGE_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The time between two linearizable reads. Each costs one round of Raft heartbeats.
+const CONFIRM_INTERVAL: Duration = Duration::from_millis(250);
+
+#[derive(Clone, Debug)]
+pub(super) struct Observer {
+    state: Arc<ServerState>,
+    origin: Instant,
+}
+
+impl Observer {
+    /// Starts observing on the thread of `event_loop`, until the receiver is dropped.
+    pub(super) fn start(event_loop: &EventLoop) -> (Self, mpsc::UnboundedReceiver<Observation>) {
+        let observer = Self {
+            state: Arc::clone(event_loop.state()),
+            origin: Instant::now(),
+        };
+        // The driver drains it on every tick, and never blocks.
+        let (sender, receiver) = mpsc::unbounded_channel();
+        // Before any client is served, so that no write is older than the first observation.
+        let _ = sender.send(observer.observe(None));
+        tokio::spawn(observer.clone().follow_changes(sender.clone()));
+        tokio::spawn(observer.clone().confirm(event_loop.clone(), sender));
+        (observer, receiver)
+    }
+
+    async fn follow_changes(self, sender: mpsc::UnboundedSender<Observation>) {
+        let mut status = self.state.watch_status();
+        while sender.send(self.observe(None)).is_ok() {
+            sleep(CHANGE_INTERVAL).await;
+            // The timeout keeps the last observation before an election recent.
+            let _ = timeout(CONFIRM_INTERVAL, status.changed()).await;
+        }
+    }
+
+    async fn confirm(self, event_loop: EventLoop, sender: mpsc::UnboundedSender<Observation>) {
+        while !sender.is_closed() {
+            // Until the member is published, its log may hold no request that identifies it.
+            let is_ready = self.state.leader().is_some() && self.state.status().is_published;
+            let before = self.now();
+            if is_ready && event_loop.request(Request::ReadIndex).await.is_ok() {
+                let _ = sender.send(self.observe(Some(before)));
+            }
+            sleep(CONFIRM_INTERVAL).await;
+        }
+    }
+
+    /// Reads the status. `confirmed` is the start of a linearizable read that has just succeeded.
+    pub(super) fn observe(&self, confirmed: Option<Now>) -> Observation {
+        let mut seen = Observation::default();
+        seen.before = confirmed.unwrap_or_else(|| self.now());
+        seen.is_confirmed = confirmed.is_some();
+        let status = self.state.status();
+        seen.after = self.now();
+        seen.leader_term = (status.leader == Some(self.state.member)).then_some(status.term.0);
+        seen.applied = status.applied.0;
+        seen.revision = status.revision.0;
+        seen
+    }
+
+    pub(super) fn now(&self) -> Now {
+        Now::new(Moment::now(), self.origin.elapsed())
+    }
+
+    /// Converts a monotonic time of [`Observer::now`].
+    pub(super) fn instant(&self, monotonic: Duration) -> Instant {
+        self.origin + monotonic
+    }
+}
