@@ -1,6 +1,6 @@
 //! `backup list`: the logs that are backed up, and from when to when each reaches.
 
-use quorate_backup::{Cluster, Moment, Timeline};
+use quorate_backup::{Moment, Summary, Timeline};
 use quorate_etcd_cli::cobra::{Arguments, Flag};
 use quorate_etcd_cli::table::{draw, size};
 use serde_json::json;
@@ -11,7 +11,7 @@ use crate::output::{self, Format};
 
 pub(crate) const FLAGS: &[Flag] = &[CLUSTER];
 
-const COLUMNS: [&str; 8] = [
+const COLUMNS: [&str; 9] = [
     "CLUSTER",
     "FROM",
     "TO",
@@ -20,18 +20,20 @@ const COLUMNS: [&str; 8] = [
     "LOG PARTS",
     "SIZE",
     "REMARK",
+    "TIMELINE",
 ];
 
 pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let format = Format::named(arguments.text("write-out"))?;
     let source = wait(Source::open(arguments))?;
     let clusters: Vec<_> = match arguments.text("cluster") {
-        "" => source.catalog.clusters.iter().collect(),
+        "" => source.clusters.iter().collect(),
         _ => vec![source.cluster(arguments)?],
     };
-    let rows = clusters
-        .iter()
-        .flat_map(|cluster| cluster.timelines.iter().map(|line| Row::new(cluster, line)));
+    let rows = clusters.iter().flat_map(|cluster| {
+        let timelines = cluster.timelines().iter();
+        timelines.filter_map(|summary| Row::new(cluster.cluster(), summary))
+    });
     match format {
         Format::Simple | Format::Table => {
             let rows: Vec<_> = rows.map(|row| row.cells()).collect();
@@ -54,6 +56,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
 /// One timeline.
 struct Row<'a> {
     cluster: u64,
+    name: &'a str,
     line: &'a Timeline,
     /// The first state that can be had: revision and time. None before the first image is whole.
     from: Option<(i64, Moment)>,
@@ -62,22 +65,25 @@ struct Row<'a> {
 }
 
 impl<'a> Row<'a> {
-    fn new(cluster: &Cluster, line: &'a Timeline) -> Self {
-        let from = line.images.first();
-        let to = line.newest().expect("a timeline has objects");
-        let missing = from.and_then(|image| line.after(image.last()).1);
-        let remark = match (from, missing) {
+    /// None for a timeline of which only a head is left.
+    fn new(cluster: u64, summary: &'a Summary) -> Option<Self> {
+        let line = &summary.timeline;
+        let (from, to) = (line.images.first(), line.newest()?);
+        let remark = match (from, summary.missing()) {
             (None, _) => "no full image yet".to_owned(),
             (Some(_), Some(missing)) => format!("entries from {missing} on are missing"),
+            (Some(_), None) if summary.is_clone => "used only with --timeline".to_owned(),
             (Some(_), None) => String::new(),
         };
-        Self {
-            cluster: cluster.id,
+        let complete = summary.complete.unwrap_or_default();
+        Some(Self {
+            cluster,
+            name: summary.name(),
             line,
             from: from.map(|image| (image.revision, image.time)),
-            to: (to.revision, to.time),
+            to: (to.revision, to.time.max(complete)),
             remark,
-        }
+        })
     }
 
     fn cells(&self) -> Vec<String> {
@@ -96,12 +102,14 @@ impl<'a> Row<'a> {
             self.line.segments.len().to_string(),
             size(self.line.bytes()),
             self.remark.clone(),
+            self.name.to_owned(),
         ]
     }
 
     fn json(&self) -> serde_json::Value {
         json!({
             "cluster": format!("{:x}", self.cluster),
+            "timeline": self.name,
             "path": self.line.path,
             "fromTime": self.from.map(|(_, time)| time.to_string()),
             "fromRevision": self.from.map(|(revision, _)| revision),

@@ -1,8 +1,8 @@
 //! `backup`: what members have backed up by themselves, looked at and restored. etcdutl has no such command.
 //!
 //! ```text
-//!   a place ─► Catalog ─► list
-//!                └─► Recipe ─► Rebuilt: image, then its log ─┬─► restore   the first data of a new cluster
+//!   a place ─► Inventory ─► list
+//!                └─► Plan ───► Rebuilt: image, then its log ─┬─► restore   the first data of a new cluster
 //!                                                            └─► verify    the same aside, read again, removed
 //! ```
 
@@ -11,7 +11,9 @@ mod rebuild;
 pub(crate) mod restore;
 pub(crate) mod verify;
 
-use quorate_backup::{Catalog, Cluster, Moment, Place, Target};
+use std::io::Write as _;
+
+use quorate_backup::{Cluster, Inventory, Moment, Place, Plan, Summary, Target};
 use quorate_etcd_cli::cobra::{Arguments, Flag, Kind};
 
 use crate::failure::Failure;
@@ -37,10 +39,17 @@ pub(crate) const TIME: Flag = Flag::new(
     "Go back to the state of this moment, as 2026-01-31T13:45:00Z (default: the end of the backup)",
 );
 
+pub(crate) const TIMELINE: Flag = Flag::new(
+    "timeline",
+    Kind::Text,
+    "",
+    "Use only this timeline, as `backup list` names it (default: that of the newest cluster)",
+);
+
 /// What the arguments name.
 struct Source {
     place: Place,
-    catalog: Catalog,
+    clusters: Vec<Inventory>,
 }
 
 impl Source {
@@ -53,14 +62,21 @@ impl Source {
                 "{address}: there is no backup here"
             )));
         }
-        Ok(Self { place, catalog })
+        let mut clusters = Vec::new();
+        for cluster in catalog.clusters {
+            clusters.push(inventory(&place, cluster).await?);
+        }
+        Ok(Self { place, clusters })
     }
 
     /// The cluster that is asked for, or the only one.
-    fn cluster(&self, arguments: &Arguments) -> Result<&Cluster, Failure> {
-        let clusters = &self.catalog.clusters;
+    fn cluster(&self, arguments: &Arguments) -> Result<&Inventory, Failure> {
+        let clusters = &self.clusters;
         let ids = || {
-            let ids: Vec<_> = clusters.iter().map(|it| format!("{:x}", it.id)).collect();
+            let ids: Vec<_> = clusters
+                .iter()
+                .map(|it| format!("{:x}", it.cluster()))
+                .collect();
             ids.join(", ")
         };
         match (arguments.text("cluster"), clusters.as_slice()) {
@@ -71,13 +87,44 @@ impl Source {
             ))),
             (id, _) => {
                 let known = u64::from_str_radix(id, 16).ok();
-                let found = known.and_then(|id| self.catalog.cluster(id));
+                let found = known.and_then(|id| clusters.iter().find(|it| it.cluster() == id));
                 found.ok_or_else(|| {
                     let message = format!("--cluster {id}: there are backups of {}", ids());
                     Failure::general(message)
                 })
             }
         }
+    }
+}
+
+/// Adds the heads to a cluster's listing.
+async fn inventory(place: &Place, cluster: Cluster) -> Result<Inventory, Failure> {
+    let id = cluster.id;
+    let heads = place.heads(id).await.map_err(Failure::general)?;
+    let inventory = Inventory::new(cluster, &heads);
+    let is_whole = |it: &Summary| it.missing().is_none() && !it.timeline.images.is_empty();
+    if inventory.timelines().iter().all(is_whole) {
+        return Ok(inventory);
+    }
+    // The heads are newer than the listing, so what seems missing may just have been uploaded.
+    let catalog = place.catalog(Some(id)).await.map_err(Failure::general)?;
+    let cluster = catalog.clusters.into_iter().find(|it| it.id == id);
+    Ok(cluster.map_or(inventory, |cluster| Inventory::new(cluster, &heads)))
+}
+
+/// Chooses the objects for the state that the flags ask for.
+fn plan(cluster: &Inventory, target: Target, arguments: &Arguments) -> Result<Plan, Failure> {
+    let timeline = Some(arguments.text("timeline")).filter(|name| !name.is_empty());
+    let mut plan = cluster.plan(target, timeline).map_err(Failure::general)?;
+    let damaged = cluster.damaged().iter();
+    plan.warnings.extend(damaged.map(ToString::to_string));
+    Ok(plan)
+}
+
+fn warn(warnings: &[String]) {
+    for warning in warnings {
+        // A closed standard error is no reason to fail a restore.
+        let _ = writeln!(std::io::stderr(), "Warning: {warning}");
     }
 }
 

@@ -8,10 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
-use quorate_backup::{
-    Cluster, Damaged, Kind, Mark, Moment, Object, Place, PlaceError, Recipe, Segment, Target,
-    check_digest,
-};
+use quorate_backup::{Damaged, Moment, Object, Place, PlaceError, Plan, Target, check_digest};
 use quorate_core::disk::Content;
 use quorate_core::lease;
 use quorate_core::offline::Replay;
@@ -39,20 +36,29 @@ pub(super) struct Rebuilt {
     pub(super) image: Object,
     /// Entries that were applied to that.
     pub(super) entries: u64,
+    /// Reasons why this may not be the state that the operator means.
+    pub(super) warnings: Vec<String>,
 }
 
 /// Builds the state that is wanted. What has to lie on a disk for it lies in `scratch`, and is removed.
 pub(super) async fn rebuild(
     place: &Place,
-    cluster: &Cluster,
+    mut plan: Plan,
     target: Target,
     scratch: &Path,
 ) -> Result<Rebuilt, Failure> {
-    let recipe = Recipe::find(cluster, target).map_err(Failure::general)?;
-    let mut segments = stream::iter(&recipe.segments)
-        .map(|object| read_segment(place, object))
+    let recipe = plan.recipe.clone();
+    let mut contents = stream::iter(&recipe.segments)
+        .map(|object| async move { (object, place.read(&object.path).await) })
         .buffered(READS);
-    let mut next = segments.next().await.transpose()?;
+    let mut select = async |plan: &mut Plan| {
+        let Some((object, content)) = contents.next().await else {
+            return Ok(None);
+        };
+        let segment = plan.select(object, content.map_err(Failure::general)?);
+        Ok::<_, Failure>(Some((object, segment.map_err(Failure::general)?)))
+    };
+    let mut next = select(&mut plan).await?;
     // Without a log nothing is granted.
     let mut lease = lease::Config::default();
     if let Some((_, segment)) = &next {
@@ -64,102 +70,42 @@ pub(super) async fn rebuild(
     if replay.revision().0 != recipe.image.revision || replay.index().0 != recipe.image.last() {
         return Err(damaged(&recipe.image, &"it is not the image of its name"));
     }
-    let begun = replay.index().0;
     let mut time = recipe.image.time;
-    let mut is_reached = is_at(&replay, target);
     let total = recipe.segments.iter().map(|object| object.bytes).sum();
     let mut progress = Progress::begin("applying the log", Unit::Bytes, total);
-    while let Some((object, segment)) = next.filter(|_| !is_reached) {
-        if segment.cluster != cluster.id {
-            return Err(damaged(object, &"it belongs to another cluster"));
-        }
-        let (last_wanted, is_last) = wanted(&segment.marks, target);
+    while let Some((object, segment)) = next {
+        let begun = replay.index();
         for entry in &segment.entries {
-            is_reached = is_at(&replay, target);
-            if is_reached || entry.index > last_wanted {
+            if is_at(&replay, target) {
                 break;
             }
             replay
                 .apply(entry)
                 .map_err(|error| damaged(object, &error))?;
         }
-        is_reached = is_last || is_at(&replay, target);
-        if let Some(mark) = mark_of(&segment.marks, replay.index().0) {
-            time = time.max(mark);
+        if replay.index() > begun {
+            time = time.max(segment.time_of(replay.index().0).unwrap_or(object.time));
         }
         progress.add(object.bytes);
-        next = if is_reached {
+        next = if plan.is_done() || is_at(&replay, target) {
             None
         } else {
-            segments.next().await.transpose()?
+            select(&mut plan).await?
         };
     }
-    drop(progress);
-    let rebuilt = Rebuilt {
-        entries: replay.index().0 - begun,
+    let warnings = plan.finish(replay.revision().0, time);
+    Ok(Rebuilt {
+        warnings: warnings.map_err(Failure::general)?,
+        entries: replay.index().0 - recipe.image.last(),
         replay,
         time,
         image: recipe.image.clone(),
-    };
-    if is_reached {
-        return Ok(rebuilt);
-    }
-    check_end(&recipe, &rebuilt, target)?;
-    Ok(rebuilt)
+    })
 }
 
 /// Whether this is the state that was asked for by its revision: the first one that has it.
 fn is_at(replay: &Replay, target: Target) -> bool {
     matches!(target, Target::Revision(revision) if replay.revision().0 >= revision)
-}
-
-/// The last entry of a segment that had been applied at the wanted moment, and whether the next one came later.
-fn wanted(marks: &[Mark], target: Target) -> (u64, bool) {
-    let Target::Moment(moment) = target else {
-        return (u64::MAX, false);
-    };
-    let later = marks.iter().position(|mark| mark.time > moment.0);
-    match later {
-        None => (u64::MAX, false),
-        Some(0) => (0, true),
-        Some(at) => (marks[at - 1].index, true),
-    }
-}
-
-/// When the entry had been applied.
-fn mark_of(marks: &[Mark], index: u64) -> Option<Moment> {
-    let mark = marks.iter().find(|mark| mark.index >= index)?;
-    Some(Moment(mark.time))
-}
-
-/// All of the log was applied. Was that all that there is?
-fn check_end(recipe: &Recipe, rebuilt: &Rebuilt, target: Target) -> Result<(), Failure> {
-    let (revision, time) = (rebuilt.replay.revision().0, rebuilt.time);
-    if let Some(missing) = recipe.missing {
-        return Err(Failure::general(format!(
-            "the log entries from {missing} on are missing, though later ones are there; without them the last state is \
-             --revision {revision} of {time}"
-        )));
-    }
-    match target {
-        Target::Revision(wanted) if revision < wanted => Err(Failure::general(format!(
-            "the backup ends with revision {revision} of {time}"
-        ))),
-        _ => Ok(()),
-    }
-}
-
-/// Reads a segment, and checks it.
-pub(super) async fn read_segment<'a>(
-    place: &Place,
-    object: &'a Object,
-) -> Result<(&'a Object, Segment), Failure> {
-    let Kind::Segment { first, last } = object.kind else {
-        unreachable!("images are read otherwise");
-    };
-    let content = place.read(&object.path).await.map_err(Failure::general)?;
-    let segment = Segment::read(&object.path, content, first, last);
-    Ok((object, segment.map_err(Failure::general)?))
 }
 
 /// Reads an image, checks it, and keeps it on a disk.
@@ -237,20 +183,4 @@ impl From<PlaceError> for Refused {
 
 fn damaged(object: &Object, problem: &impl std::fmt::Display) -> Failure {
     Failure::general(Damaged::new(&object.path, problem.to_string()))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn nothing_is_taken_that_came_after_the_moment() {
-        let marks = [(10, 5), (20, 7), (20, 8), (30, 9)].map(|(time, index)| Mark { time, index });
-        let at = |time| wanted(&marks, Target::Moment(Moment(time)));
-        assert_eq!(at(9), (0, true));
-        assert_eq!(at(10), (5, true));
-        assert_eq!(at(29), (8, true));
-        assert_eq!(at(30), (u64::MAX, false));
-        assert_eq!(mark_of(&marks, 6), Some(Moment(20)));
-    }
 }

@@ -9,7 +9,7 @@ use quorate_etcd_cli::go::duration;
 use quorate_server::disk::MmapDisk;
 
 use super::rebuild::{Rebuilt, rebuild};
-use super::{CLUSTER, REVISION, Source, TIME, target, wait};
+use super::{CLUSTER, REVISION, Source, TIME, TIMELINE, plan, target, wait, warn};
 use crate::failure::Failure;
 use crate::output;
 use crate::progress::{Progress, Unit};
@@ -27,6 +27,7 @@ pub(crate) const FLAGS: &[Flag] = &[
     restore::NAME,
     REVISION,
     TIME,
+    TIMELINE,
     restore::WAL_DIR,
 ];
 
@@ -39,10 +40,11 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let data = place.data.as_path();
     let restored = wait(async {
         let source = Source::open(arguments).await?;
-        let cluster = source.cluster(arguments)?;
+        let plan = plan(source.cluster(arguments)?, target, arguments)?;
         // Made only now: who has named no backup leaves nothing behind.
         std::fs::create_dir_all(data).map_err(Failure::general)?;
-        let rebuilt = rebuild(&source.place, cluster, target, data).await?;
+        let rebuilt = rebuild(&source.place, plan, target, data).await?;
+        warn(&rebuilt.warnings);
         let revision = rebuilt.replay.revision();
         let bumped = match arguments.uint("bump-revision") {
             0 => None,
@@ -74,6 +76,7 @@ pub(super) fn reached(rebuilt: &Rebuilt) -> String {
         time,
         image,
         entries,
+        ..
     } = rebuilt;
     format!(
         "revision {} as of {time}, from the image of {} and {entries} log entries",

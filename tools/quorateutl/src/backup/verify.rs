@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use quorate_backup::Cluster;
+use quorate_backup::{Inventory, Kind as ObjectKind, Segment, Summary, Target};
 use quorate_core::checkpoint::{DATABASE, MemberRecord};
 use quorate_core::member::{cluster_id, member_id};
 use quorate_core::offline::{self, Plan};
@@ -13,9 +13,9 @@ use quorate_etcd_cli::cobra::{Arguments, Flag, Kind};
 use quorate_etcd_cli::go::duration;
 use quorate_etcd_cli::table::size;
 
-use super::rebuild::{check_image, read_segment, rebuild};
+use super::rebuild::{check_image, rebuild};
 use super::restore::{reached, write};
-use super::{CLUSTER, REVISION, Source, TIME, target, wait};
+use super::{CLUSTER, REVISION, Source, TIME, TIMELINE, target, wait, warn};
 use crate::failure::Failure;
 use crate::status::damaged;
 use crate::{files, hashkv, output};
@@ -36,6 +36,7 @@ pub(crate) const FLAGS: &[Flag] = &[
         "Where there is room for the restored data (default: the system's temporary directory)",
     ),
     TIME,
+    TIMELINE,
 ];
 
 pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
@@ -48,7 +49,11 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         if arguments.is_set("all") {
             read_all(&source, cluster).await?;
         }
-        let rebuilt = rebuild(&source.place, cluster, target, scratch.path()).await?;
+        let chosen = super::plan(cluster, target, arguments)?;
+        let timeline = chosen.timeline.clone();
+        let rebuilt = rebuild(&source.place, chosen, target, scratch.path()).await?;
+        check_inventory(cluster, &timeline, target, arguments)?;
+        warn(&rebuilt.warnings);
         let words = reached(&rebuilt);
         let revision = rebuilt.replay.revision();
         let expected = rebuilt.replay.view().hash_kv(revision);
@@ -69,10 +74,11 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         output::write(&format!(
             "The backup of cluster {:x} is good.\n\
              Restored: {words}\n\
+             Timeline: {timeline}\n\
              It holds: {} keys, {}, members {members}\n\
              HashKV:   {} (a member tells the same: endpoint hashkv --rev={})\n\
              Took:     {}\n",
-            cluster.id,
+            cluster.cluster(),
             status.keys,
             size(status.bytes),
             found.hash,
@@ -83,16 +89,64 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     })
 }
 
+/// Reports damage that the restore itself did not depend on.
+fn check_inventory(
+    cluster: &Inventory,
+    chosen: &str,
+    target: Target,
+    arguments: &Arguments,
+) -> Result<(), Failure> {
+    if let Some(damaged) = cluster.damaged().first() {
+        let remedy = "delete it if no running leader rewrites it";
+        return Err(Failure::general(format!("{damaged}; {remedy}")));
+    }
+    let is_named = !arguments.text("timeline").is_empty();
+    let is_checked = |it: &&Summary| {
+        if is_named {
+            it.name() == chosen
+        } else {
+            !it.is_clone
+        }
+    };
+    let mut timelines = cluster.timelines().iter().filter(is_checked);
+    let gaps = timelines.clone().filter_map(|it| {
+        let (name, index) = (it.name(), it.missing()?);
+        Some(format!(
+            "the segment with entry {index} is missing from timeline {name}, so some earlier \
+             states cannot be restored"
+        ))
+    });
+    let gaps: Vec<_> = gaps.collect();
+    if arguments.is_set("all") && !gaps.is_empty() {
+        return Err(Failure::general(gaps.join("; ")));
+    }
+    warn(&gaps);
+    match timelines.next_back() {
+        Some(newest) if target == Target::Newest && newest.timeline.images.is_empty() => {
+            let name = newest.name();
+            Err(Failure::general(format!(
+                "the newest timeline, {name}, has no full backup, so its writes cannot be restored"
+            )))
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Reads everything there is of a cluster.
-async fn read_all(source: &Source, cluster: &Cluster) -> Result<(), Failure> {
+async fn read_all(source: &Source, cluster: &Inventory) -> Result<(), Failure> {
     let (mut images, mut segments) = (0, 0);
-    for timeline in &cluster.timelines {
+    for Summary { timeline, .. } in cluster.timelines() {
         for image in &timeline.images {
             check_image(&source.place, image, None).await?;
             images += 1;
         }
         for segment in &timeline.segments {
-            read_segment(&source.place, segment).await?;
+            let ObjectKind::Segment { first, last } = segment.kind else {
+                unreachable!("images are listed separately");
+            };
+            let content = source.place.read(&segment.path).await;
+            let content = content.map_err(Failure::general)?;
+            Segment::read(&segment.path, content, first, last).map_err(Failure::general)?;
             segments += 1;
         }
     }

@@ -1,8 +1,11 @@
 //! Backups that members make by themselves, and what `quorateutl backup` makes of them.
 
+mod faults;
+
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use quorate_backup::Moment;
 use quorate_proto::etcdserverpb as pb;
 use tempfile::TempDir;
 
@@ -161,7 +164,12 @@ async fn a_cluster_that_is_lost_whole_lacks_at_most_ten_seconds_of_writes() {
             }
         }
     });
-    until("the log follows", || objects(place, "log-").len() >= 2).await;
+    member.wait_for_log(IMAGED);
+    until("every key was overwritten", || {
+        let newest = &faults::timelines(place)[0]["toRevision"];
+        newest.as_u64() > Some(3 * KEYS as u64)
+    })
+    .await;
     let killed = Instant::now();
     member.kill();
     let acknowledged = writing.await.expect("it ends with the member");
@@ -196,10 +204,7 @@ async fn written(place: &Space) -> (Member, u32, (i64, u32), String) {
     }
     let middle = hash(&member, 30).await;
     assert!(member.terminate().success());
-    let between = std::process::Command::new("date")
-        .args(["-u", "+%FT%T.%NZ"])
-        .output();
-    let between = String::from_utf8(between.expect("date exists").stdout).expect("text");
+    let between = Moment::now().to_string();
 
     member.start();
     let mut kv = member.kv().await;
@@ -217,7 +222,7 @@ async fn written(place: &Space) -> (Member, u32, (i64, u32), String) {
     }
     let end = hash(&member, last).await;
     assert!(member.terminate().success());
-    (member, middle, (last, end), between.trim().to_owned())
+    (member, middle, (last, end), between)
 }
 
 #[tokio::test]

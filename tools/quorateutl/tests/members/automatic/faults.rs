@@ -1,0 +1,220 @@
+//! Real members whose backups meet clones, deletions, leader changes and an upgrade. The state
+//! machine's own tests cover the interleavings; these cover the driver and the commands.
+
+use std::path::Path;
+
+use quorate_backup::Moment;
+use quorate_proto::etcdserverpb as pb;
+
+use super::{IMAGED, Space, backed_up_to, hash, objects, put, restore, text, until};
+use crate::backup::{printed, refused};
+use crate::cluster::{leader, start};
+use crate::quorateutl;
+use crate::support::Member;
+
+fn started(place: &Space) -> Member {
+    let mut member = backed_up_to(place, Member::cluster(1)).remove(0);
+    member.start();
+    member.wait_for_log(IMAGED);
+    member
+}
+
+fn verify(place: &Space, flags: &[&str]) -> String {
+    let arguments = [&["backup", "verify", &place.address], flags].concat();
+    printed(Path::new("."), &arguments)
+}
+
+fn verify_fails(place: &Space, flags: &[&str]) -> String {
+    let arguments = [&["backup", "verify", &place.address], flags].concat();
+    refused(Path::new("."), &arguments, 1)
+}
+
+async fn until_restorable(place: &Space, revision: i64) {
+    until("the revision is restored by default", || {
+        let output = quorateutl(Path::new("."), &["backup", "verify", &place.address]);
+        String::from_utf8_lossy(&output.stdout).contains(&format!("revision {revision} "))
+    })
+    .await;
+}
+
+pub(super) fn timelines(place: &Space) -> Vec<serde_json::Value> {
+    let arguments = ["backup", "list", &place.address, "-w", "json"];
+    serde_json::from_str(&printed(Path::new("."), &arguments)).expect("a JSON array")
+}
+
+fn copy_directory(from: &Path, to: &Path) {
+    std::fs::create_dir_all(to).expect("writable");
+    for entry in std::fs::read_dir(from).expect("readable") {
+        let entry = entry.expect("readable");
+        let (from, to) = (entry.path(), to.join(entry.file_name()));
+        if from.is_dir() {
+            copy_directory(&from, &to);
+        } else {
+            std::fs::copy(from, to).expect("writable");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_backup_of_version_0_1_0_restores_and_its_cluster_continues_it() {
+    let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/backup-0.1.0");
+    let place = &Space::new();
+    copy_directory(&fixture.join("place"), &place.folder);
+    // The hashes are those that the member of version 0.1.0 reported.
+    let check_old_states = || {
+        for (flags, hash) in [
+            (["--revision", "11"], "3183573307"),
+            (["--time", "2026-12-26T11:44:57.601Z"], "3183573307"),
+            (["--revision", "21"], "1575800040"),
+        ] {
+            let verified = verify(place, &flags);
+            assert!(verified.contains(hash), "{flags:?}: {verified}");
+        }
+    };
+    check_old_states();
+    assert!(verify(place, &["--all"]).contains("1575800040"));
+
+    let member = backed_up_to(place, Member::cluster(1)).remove(0);
+    let mut member = member.with(&["--backup-retention", "0"]);
+    copy_directory(&fixture.join("data"), &member.data_dir());
+    member.start();
+    member.wait_for_log("the backup goes on");
+    let last = put(&member, 20).await.expect("it serves");
+    let expected = hash(&member, last).await;
+    assert!(member.terminate().success());
+    assert_eq!(timelines(place).len(), 1);
+    assert!(verify(place, &["--all"]).contains(&format!("HashKV:   {expected} ")));
+    check_old_states();
+}
+
+#[tokio::test]
+async fn a_restore_drill_with_the_same_cluster_id_does_not_hide_an_idle_cluster() {
+    let place = &Space::new();
+    let production = started(place);
+    let revision = put(&production, 0).await.expect("it serves");
+    until_restorable(place, revision).await;
+
+    // The peer URL determines the cluster id. The drill listens on another one.
+    let mut drill = backed_up_to(place, Member::cluster(1)).remove(0);
+    drill.peer_url.clone_from(&production.peer_url);
+    restore(place, &drill, &[]);
+    drill.start();
+    drill.wait_for_log(IMAGED);
+    let drilled = put(&drill, 1).await.expect("it serves");
+    assert!(drill.terminate().success());
+
+    production.wait_for_log("another cluster with the same id is writing backups");
+    until_restorable(place, revision).await;
+    let refusal = verify_fails(place, &["--revision", &drilled.to_string()]);
+    assert!(refusal.contains("the backup ends with"), "{refusal}");
+    let clone = &timelines(place)[1];
+    assert_eq!(clone["remark"], "used only with --timeline");
+    let name = clone["timeline"].as_str().expect("a name");
+    assert!(verify(place, &["--timeline", name]).contains(&format!("revision {drilled} ")));
+    assert!(verify_fails(place, &["--timeline", "other"]).contains("no timeline other"));
+}
+
+#[tokio::test]
+async fn an_emptied_target_is_reported_and_refilled_without_a_write() {
+    let place = &Space::new();
+    let member = started(place);
+    let revision = put(&member, 0).await.expect("it serves");
+    until_restorable(place, revision).await;
+    for path in [objects(place, "log-"), objects(place, "image-")].concat() {
+        std::fs::remove_file(path).expect("it exists");
+    }
+    member.wait_for_log("part of the backup history is lost");
+    until_restorable(place, revision).await;
+}
+
+#[tokio::test]
+async fn a_deleted_last_segment_fails_verify() {
+    let place = &Space::new();
+    let mut member = started(place);
+    put(&member, 0).await.expect("it serves");
+    assert!(member.terminate().success());
+    let last = objects(place, "log-").pop().expect("there is a segment");
+    std::fs::remove_file(last).expect("it exists");
+    let refusal = verify_fails(place, &[]);
+    assert!(refusal.contains("but are missing"), "{refusal}");
+}
+
+#[tokio::test]
+async fn a_write_keeps_its_time_when_the_next_leader_uploads_it() {
+    let place = &Space::new();
+    let mut members = backed_up_to(place, Member::cluster(3));
+    start(&mut members);
+    let first = leader(&members).await;
+    let next = (first + 1) % 3;
+    members[first].wait_for_log(IMAGED);
+    let revision = put(&members[next], 0).await.expect("it serves");
+    // Times are exact only to within a second.
+    let written = Moment::now();
+    until("the clock advances", || Moment::now().0 > written.0 + 1000).await;
+    let time = Moment::now().to_string();
+
+    let status = members[next]
+        .maintenance()
+        .await
+        .status(pb::StatusRequest {})
+        .await;
+    let header = status.expect("it serves").into_inner().header;
+    let target_id = header.expect("a header").member_id;
+    let mut maintenance = members[first].maintenance().await;
+    let moved = maintenance.move_leader(pb::MoveLeaderRequest { target_id });
+    moved.await.expect("it leads");
+    members[next].wait_for_log("the backup goes on");
+    let later = put(&members[next], 1).await.expect("it leads");
+    until_restorable(place, later).await;
+
+    // A stalled machine may leave the time unknown, but the result is never an older state.
+    let arguments = ["backup", "verify", &place.address, "--time", &time];
+    let output = quorateutl(Path::new("."), &arguments);
+    let text = String::from_utf8([output.stdout, output.stderr].concat()).expect("text");
+    let is_exact = text.contains(&format!("Restored: revision {revision} "));
+    assert!(is_exact || text.contains("at unknown times"), "{text}");
+}
+
+#[tokio::test]
+async fn writes_from_before_a_crash_are_not_silently_dated_after_it() {
+    let place = &Space::new();
+    let mut member = started(place);
+    // A file in place of the target keeps the write from being uploaded.
+    let away = place.folder.with_extension("away");
+    std::fs::rename(&place.folder, &away).expect("it exists");
+    while std::fs::write(&place.folder, "").is_err() {
+        // The member has recreated the directory in between.
+        let _ = std::fs::remove_dir_all(&place.folder);
+    }
+    let revision = put(&member, 0).await.expect("it serves");
+    member.kill();
+    let time = Moment::now().to_string();
+    std::fs::remove_file(&place.folder).expect("it exists");
+    std::fs::rename(away, &place.folder).expect("it exists");
+    member.start();
+    until_restorable(place, revision).await;
+    let refusal = verify_fails(place, &["--time", &time]);
+    assert!(refusal.contains("at unknown times"), "{refusal}");
+}
+
+#[tokio::test]
+async fn a_relative_symlink_with_foreign_files_works_as_the_target() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let foreign = directory.path().join("volume/lost+found/file.part");
+    std::fs::create_dir_all(foreign.parent().expect("a parent")).expect("writable");
+    std::fs::write(&foreign, "foreign").expect("writable");
+    std::os::unix::fs::symlink("volume", directory.path().join("link")).expect("writable");
+    let depth = std::env::current_dir().expect("it exists").iter().count();
+    let relative = format!("{}{}/link/", "../".repeat(depth), text(directory.path()));
+
+    let mut member = Member::cluster(1)
+        .remove(0)
+        .with(&["--backup-dir", &relative]);
+    member.start();
+    let revision = put(&member, 0).await.expect("it serves");
+    member.wait_for_log(IMAGED);
+    assert!(member.terminate().success());
+    let verified = printed(directory.path(), &["backup", "verify", "link/", "--all"]);
+    assert!(verified.contains(&format!("revision {revision} ")));
+    assert!(foreign.exists());
+}
