@@ -21,7 +21,7 @@ const SEGMENT_BYTES: u64 = 64 << 10;
 const LOST_AND_FOUND: &str = "lost+found";
 
 /// The directories of a restore, which held no data when it began.
-pub(crate) struct Place {
+pub(crate) struct Destination {
     pub(crate) data: PathBuf,
     wal: PathBuf,
     options: wal::Options,
@@ -29,7 +29,7 @@ pub(crate) struct Place {
     missing: Vec<PathBuf>,
 }
 
-impl Place {
+impl Destination {
     /// Refuses directories that hold data.
     pub(crate) fn free(arguments: &Arguments) -> Result<Self, Failure> {
         let given_data = match arguments.text("data-dir") {
@@ -63,8 +63,8 @@ impl Place {
         })
     }
 
-    pub(crate) fn log(&self) -> Result<wal::Options, Failure> {
-        Ok(self.options.clone())
+    pub(crate) fn wal_options(&self) -> wal::Options {
+        self.options.clone()
     }
 
     /// The fields of etcdutl's log lines.

@@ -20,7 +20,7 @@ use quorate_server::config::{self, ConfigError, Outcome, Url};
 use quorate_server::disk::{Mapped, MmapDisk};
 use sha2::{Digest as _, Sha256};
 
-pub(crate) use crate::destination::Place;
+use crate::destination::Destination;
 use crate::failure::Failure;
 use crate::status::damaged;
 use crate::wal_replay::{self, Replayed};
@@ -136,8 +136,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     };
     check_bump(arguments)?;
     let (members, own) = cluster(arguments).map_err(Failure::general)?;
-    let place = Place::free(arguments)?;
-    let mut fields = place.fields(file);
+    let destination = Destination::free(arguments)?;
+    let mut fields = destination.fields(file);
     // Go's bbolt reserves that much; a map needs no more than the file here.
     let map_size = arguments.uint("initial-memory-map-size").to_string();
     fields.push(("initial-memory-map-size", map_size));
@@ -146,11 +146,11 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let source = Source::open(file, arguments)?;
     let revision = std::thread::scope(|threads| {
         let mut reading = source.read(threads);
-        let restored = restore(&source, &mut reading, arguments, &place, members, own);
+        let restored = restore(&source, &mut reading, arguments, &destination, members, own);
         // A bad digest says more than what it has led to.
         let restored = reading.check_digest().and(restored);
         if restored.is_err() {
-            place.clear();
+            destination.clear();
         }
         restored
     })?;
@@ -174,7 +174,7 @@ fn restore(
     source: &Source,
     reading: &mut Reading<'_, '_>,
     arguments: &Arguments,
-    place: &Place,
+    destination: &Destination,
     members: Vec<MemberRecord>,
     own: Metadata,
 ) -> Result<Revision, Failure> {
@@ -197,10 +197,10 @@ fn restore(
     let plan = Plan {
         members,
         own,
-        log: place.log()?,
+        log: destination.wal_options(),
         bumped,
     };
-    let disk = MmapDisk::open(&place.data).map_err(Failure::general)?;
+    let disk = MmapDisk::open(&destination.data).map_err(Failure::general)?;
     let restored = match replayed {
         Some(replayed) => replayed.state.restore(disk, &plan, reading),
         None => backup.restore(disk, &plan, reading),

@@ -10,10 +10,11 @@ use quorate_server::disk::MmapDisk;
 
 use super::rebuild::{Rebuilt, rebuild};
 use super::{CLUSTER, REVISION, Source, TIME, TIMELINE, plan, target, wait, warn};
+use crate::destination::Destination;
 use crate::failure::Failure;
 use crate::output;
 use crate::progress::{Progress, Unit};
-use crate::restore::{self, Place, bumped, check_bump, cluster};
+use crate::restore::{self, bumped, check_bump, cluster};
 
 pub(crate) const FLAGS: &[Flag] = &[
     restore::BUMP_REVISION,
@@ -35,9 +36,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     check_bump(arguments)?;
     let target = target(arguments)?;
     let (members, own) = cluster(arguments).map_err(Failure::general)?;
-    let place = Place::free(arguments)?;
+    let destination = Destination::free(arguments)?;
     let begun = Instant::now();
-    let data = place.data.as_path();
+    let data = destination.data.as_path();
     let restored = wait(async {
         let source = Source::open(arguments).await?;
         let plan = plan(source.cluster(arguments)?, target, arguments)?;
@@ -54,13 +55,13 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         let plan = Plan {
             members,
             own,
-            log: place.log()?,
+            log: destination.wal_options(),
             bumped,
         };
         write(rebuilt, data, &plan)?;
         Ok(words)
     });
-    let words = restored.inspect_err(|_| place.clear())?;
+    let words = restored.inspect_err(|_| destination.clear())?;
     output::write(&format!(
         "Restored {words}\nin {} to {}.\n",
         duration::format(begun.elapsed()),
