@@ -250,7 +250,11 @@ impl Summary {
         self.timeline.missing_after(image.last(), self.end)
     }
 
-    pub(crate) fn original(&self) -> &Self {
+    pub(crate) fn is_forked(&self) -> bool {
+        self.before_fork.is_some()
+    }
+
+    fn original(&self) -> &Self {
         self.before_fork.as_deref().unwrap_or(self)
     }
 

@@ -141,7 +141,7 @@ pub enum Notice {
     ImageStored(Moment, u64),
     /// Retention deleted this many objects.
     Removed(usize),
-    /// Retention will never delete these timelines, because they are of another lineage.
+    /// Retention will never delete these timelines, because they may hold another cluster's data.
     Foreign(Vec<String>),
     /// An action failed and will be retried.
     Failed(String),

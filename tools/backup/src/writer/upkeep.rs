@@ -181,7 +181,8 @@ impl Upkeep {
             .sum::<usize>();
         let objects = u32::try_from(objects).unwrap_or(u32::MAX);
         self.audit_at = now + AUDIT_INTERVAL_PER_OBJECT * objects;
-        let others = all.iter().filter(|it| it.lineage != own.lineage);
+        let is_foreign = |it: &&Summary| it.lineage != own.lineage || it.is_forked();
+        let others = all.iter().filter(is_foreign);
         if let Some(latest) = others.clone().map(|it| it.heartbeat).max() {
             context.advance_clock(latest, context.now);
         }
@@ -249,12 +250,13 @@ impl Upkeep {
     }
 
     fn retain(&mut self, context: &Context, own: &Head, timeline: &Timeline, all: &Inventory) {
-        // A predecessor that is still being written has been taken over by a clone.
+        // A predecessor that was forked, or is still being written, holds a clone's entries too.
         let started = Timeline::started(&own.timeline).unwrap_or_default().0;
         let is_predecessor = |it: &&Summary| {
             it.lineage == own.lineage
                 && it.timeline.path < own.timeline
-                && it.original().heartbeat <= started.saturating_add(CONCURRENT_MS)
+                && !it.is_forked()
+                && it.heartbeat <= started.saturating_add(CONCURRENT_MS)
         };
         let predecessors = all.timelines().iter().filter(is_predecessor);
         let mut lineage: Vec<_> = predecessors.map(|it| &it.timeline).collect();
@@ -275,7 +277,12 @@ impl Upkeep {
         // A head outlives its objects, which would otherwise look like another lineage. A head
         // that records a fork outlives the forked timeline.
         let emptied = lineage.iter().take_while(|it| it.newest().is_none());
+        let has_objects = |path: &str| {
+            let mut timelines = all.timelines().iter().map(|it| &it.timeline);
+            timelines.any(|it| it.path == path && it.newest().is_some())
+        };
         let heads = emptied.flat_map(|it| self.heads.of(&it.path));
+        let heads = heads.filter(|it| it.fork.as_ref().is_none_or(|it| !has_objects(&it.timeline)));
         let superseded = self.heads.of(&own.timeline).filter(|it| it.term < own.term);
         self.expired.extend(heads.chain(superseded).map(Head::path));
     }

@@ -18,8 +18,8 @@ const FAULTY_SECONDS: i64 = 180;
 const QUIET_SECONDS: i64 = 110;
 
 /// Rare cases: retention by a deposed leader, overlapping segments, and copies that continue a
-/// timeline which the original has left.
-const RARE_SEEDS: [u64; 6] = [140, 274, 1199, 1227, 1619, 1897];
+/// timeline which the original has left or shares.
+const RARE_SEEDS: [u64; 7] = [140, 274, 1199, 1227, 1619, 1897, 3206];
 
 struct Run {
     world: World,
