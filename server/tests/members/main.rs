@@ -20,6 +20,7 @@ mod entries;
 mod forced;
 mod gateway;
 mod grpc_proxy;
+mod hash;
 mod headers;
 mod lending;
 mod listeners;

@@ -505,37 +505,6 @@ async fn a_snapshot_is_the_image_and_its_digest() {
 }
 
 #[tokio::test]
-async fn the_hash_survives_a_restart() {
-    let hash = async |member: &Member| {
-        // The cluster version is part of the data, and is set shortly after the first start.
-        let mut client = member.maintenance().await;
-        let mut status = pb::StatusResponse::default();
-        while status.storage_version.is_empty() {
-            status = client
-                .status(pb::StatusRequest {})
-                .await
-                .unwrap()
-                .into_inner();
-        }
-        client
-            .hash(pb::HashRequest {})
-            .await
-            .unwrap()
-            .into_inner()
-            .hash
-    };
-    let mut member = Member::alone();
-    member.kv().await.put(put("k", "v")).await.unwrap();
-    let before = hash(&member).await;
-    member.terminate();
-    member.start();
-    assert_eq!(hash(&member).await, before, "after SIGTERM");
-    member.kill();
-    member.start();
-    assert_eq!(hash(&member).await, before, "after SIGKILL");
-}
-
-#[tokio::test]
 async fn range_chunks_merge_into_the_range() {
     let member = Member::alone();
     let mut kv = member.kv().await;
