@@ -5,6 +5,7 @@
 
 mod headers;
 mod limits;
+pub(crate) mod transfers;
 mod watch_counts;
 
 use std::path::PathBuf;
@@ -19,12 +20,12 @@ use tokio::sync::{Semaphore, watch};
 
 pub(crate) use self::headers::{answering, is_answering_newer};
 pub use self::limits::Limits;
+use self::transfers::{SnapshotStream, Transfers};
 pub use self::watch_counts::WatchCounts;
 pub(crate) use self::watch_counts::WatchNumbers;
 use crate::auth::Guard;
 use crate::http::Pages;
 use crate::metrics::Metrics;
-use crate::services::SnapshotTransfers;
 use crate::spans::Spans;
 
 /// The read-only side of one running member.
@@ -48,7 +49,7 @@ pub struct ServerState {
     pub database: PathBuf,
     /// Which backup has its image made: one at a time, since rows are pinned for it.
     pub(crate) backup_turn: Arc<Semaphore>,
-    pub(crate) snapshot_transfers: SnapshotTransfers,
+    pub(crate) snapshot_transfers: Transfers<SnapshotStream>,
     /// Whether others have said that this member has been removed; they may know it before its own log does.
     pub(crate) is_expelled: watch::Sender<bool>,
     /// Where traces of calls go, if they are asked for.
@@ -101,7 +102,7 @@ impl ServerState {
             pages,
             database,
             backup_turn: Arc::new(Semaphore::new(1)),
-            snapshot_transfers: SnapshotTransfers::default(),
+            snapshot_transfers: Transfers::default(),
             is_expelled: watch::Sender::new(false),
             spans: None,
             status: watch::Sender::new(Arc::new(status.clone())),

@@ -26,7 +26,6 @@ mod propose;
 mod quota;
 mod range_stream;
 mod snapshot;
-mod transfers;
 pub(crate) mod unary;
 mod watch;
 
@@ -65,9 +64,6 @@ pub(crate) use self::quota::set_no_space_alarm;
 pub(crate) use self::snapshot::make_image;
 use crate::event_loop::EventLoop;
 use crate::rpc::Rpc;
-
-/// The Snapshot RPCs in progress on one member.
-pub(crate) type SnapshotTransfers = transfers::Transfers<snapshot::Sending>;
 
 /// All services of one event loop.
 #[derive(Debug)]

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use futures_util::stream;
+use futures_util::{StreamExt as _, stream};
 use quorate_core::boundary::{Request, Response};
 use quorate_core::checkpoint::SharedJob;
 use quorate_core::error::RequestError;
@@ -21,12 +21,12 @@ use tonic::Status;
 
 use super::image::{Image, PATIENCE, Piece, Taker, image};
 use super::leader_watch::ResponseStream;
-use super::transfers::{Slot, Transfer};
 use super::{mismatch, status};
 use crate::event_loop::EventLoop;
 use crate::host;
 use crate::metrics::Metrics;
 use crate::state::is_answering_newer;
+use crate::state::transfers::{Slot, SnapshotStream, Transfer};
 
 /// The size of a blob, etcd's.
 const BLOB_BYTES: usize = 32 * 1024;
@@ -37,7 +37,7 @@ const SPILL: &str = "db.tmp.backup";
 
 /// The rest of an image that is being sent.
 #[derive(Debug)]
-pub(crate) struct Sending {
+struct Sending {
     taker: Taker,
     /// What was taken and not sent.
     pages: Bytes,
@@ -92,8 +92,12 @@ pub(super) async fn blobs(
         began,
         metrics: Arc::clone(&state.metrics),
     };
+    let messages = stream::try_unfold(sending, |mut sending| async move {
+        let message = sending.next().await?;
+        Ok(message.map(|message| (message, sending)))
+    });
     *slot.lock().await = Transfer {
-        state: Some(sending),
+        state: Some(messages.boxed()),
         progressed: tokio::time::Instant::now(),
     };
     Ok(Box::pin(stream::try_unfold(slot, |slot| async move {
@@ -102,15 +106,15 @@ pub(super) async fn blobs(
     })))
 }
 
-async fn next_message(slot: &Slot<Sending>) -> Result<Option<pb::SnapshotResponse>, Status> {
+async fn next_message(slot: &Slot<SnapshotStream>) -> Result<Option<pb::SnapshotResponse>, Status> {
     let mut transfer = slot.lock().await;
-    let Some(sending) = &mut transfer.state else {
+    let Some(messages) = &mut transfer.state else {
         return Err(Status::unavailable(
             "quorate: the snapshot was canceled because the client stopped reading it while \
              another client was waiting; retry the request",
         ));
     };
-    let message = sending.next().await;
+    let message = messages.next().await.transpose();
     transfer.progressed = tokio::time::Instant::now();
     message
 }

@@ -14,7 +14,7 @@ use crate::catalog::{Cluster, Timeline};
 use crate::head::{Head, Heads};
 use crate::moment::Moment;
 use crate::object::Object;
-use crate::plan::{Plan, Refusal};
+use crate::plan::{Plan, Refusal, Source};
 use crate::recipe::{NoRecipe, Recipe, Target};
 use crate::segment::Damaged;
 use crate::timestamps::PRECISION;
@@ -173,13 +173,13 @@ impl Inventory {
             return Err(find(timelines).err().unwrap_or(NoRecipe::Empty).into());
         };
         let (chosen, later) = (timelines[at], &timelines[at + 1..]);
-        let mut plan = Plan::new(
-            self.cluster,
-            chosen,
-            find(&[chosen])?,
-            target,
-            later.first(),
-        );
+        let source = Source {
+            name: chosen.name(),
+            end: chosen.end,
+            complete: chosen.complete,
+            next: later.first().map(|next| &next.timeline),
+        };
+        let mut plan = Plan::new(self.cluster, &source, find(&[chosen])?, target);
         if matches!(target, Target::Moment(_)) && chosen.complete.is_none() {
             plan.warnings.push(format!(
                 "timeline {} has no head, so it is from version 0.1.0, which recorded upload times; \

@@ -7,7 +7,7 @@ use prost::Message as _;
 use quorate_proto::etcdserverpb::InternalRaftRequest;
 use quorate_proto::raftpb::{Entry, EntryType};
 
-use crate::inventory::Summary;
+use crate::catalog::Timeline;
 use crate::moment::Moment;
 use crate::object::{Kind, Object};
 use crate::recipe::{NoRecipe, Recipe, Target};
@@ -100,22 +100,26 @@ pub enum Refusal {
     Incomplete { complete: Moment, revision: i64 },
 }
 
+/// The timeline that a plan restores from.
+pub(crate) struct Source<'a> {
+    pub(crate) name: &'a str,
+    /// The last entry that it is known to have had.
+    pub(crate) end: u64,
+    pub(crate) complete: Option<Moment>,
+    /// The timeline that follows it.
+    pub(crate) next: Option<&'a Timeline>,
+}
+
 impl Plan {
-    pub(crate) fn new(
-        cluster: u64,
-        timeline: &Summary,
-        recipe: Recipe,
-        target: Target,
-        next: Option<&&Summary>,
-    ) -> Self {
+    pub(crate) fn new(cluster: u64, timeline: &Source<'_>, recipe: Recipe, target: Target) -> Self {
         Self {
-            timeline: timeline.name().to_owned(),
+            timeline: timeline.name.to_owned(),
             warnings: Vec::new(),
             cluster,
             target,
             end: timeline.end,
             complete: timeline.complete,
-            next: next.map(|next| next.timeline.images.first().cloned()),
+            next: timeline.next.map(|next| next.images.first().cloned()),
             index: recipe.image.last(),
             is_past: false,
             is_done: false,

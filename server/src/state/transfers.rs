@@ -4,10 +4,14 @@
 //! at a time. Further ones wait, and take the slot of a client that has stopped reading. A client
 //! is never canceled while it makes progress, or while no other client needs its slot.
 
+use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
+use futures_util::stream::BoxStream;
+use quorate_proto::etcdserverpb as pb;
 use tokio::time::{Instant, sleep};
+use tonic::Status;
 
 /// Two, so that one slow client does not delay every other backup.
 const TRANSFERS_MAX: usize = 2;
@@ -17,19 +21,27 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// The unsent messages of one RPC. Dropping it frees its spill file.
+pub(crate) type SnapshotStream = BoxStream<'static, Result<pb::SnapshotResponse, Status>>;
+
 /// The transfers in progress, each with its state `T`.
-#[derive(Debug)]
 pub(crate) struct Transfers<T>(Mutex<Vec<Weak<Slot<T>>>>);
 
 /// A transfer holds this lock while it produces a message, so it is free only between two reads.
-pub(super) type Slot<T> = tokio::sync::Mutex<Transfer<T>>;
+pub(crate) type Slot<T> = tokio::sync::Mutex<Transfer<T>>;
 
 #[derive(Debug)]
 pub(crate) struct Transfer<T> {
     /// `None` before the transfer starts and after it is evicted.
-    pub(super) state: Option<T>,
+    pub(crate) state: Option<T>,
     /// When the client last took a message.
-    pub(super) progressed: Instant,
+    pub(crate) progressed: Instant,
+}
+
+impl<T> fmt::Debug for Transfers<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Transfers").finish_non_exhaustive()
+    }
 }
 
 impl<T> Default for Transfers<T> {
@@ -40,7 +52,7 @@ impl<T> Default for Transfers<T> {
 
 impl<T> Transfers<T> {
     /// Waits for a free slot. Dropping the slot frees it.
-    pub(super) async fn admit(&self) -> Arc<Slot<T>> {
+    pub(crate) async fn admit(&self) -> Arc<Slot<T>> {
         loop {
             if let Some(slot) = self.try_admit() {
                 return slot;
