@@ -7,7 +7,7 @@ use super::Holding;
 use crate::types::{Index, MemberId, Revision, Term};
 use crate::wal::Metadata;
 
-/// What a probe found at the addresses of a member.
+/// The result of probing a member's addresses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Evidence {

@@ -120,7 +120,7 @@ pub(super) struct Alarm {
     pub(super) is_owned: bool,
 }
 
-/// What to do about the alarm.
+/// A change to the alarm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Action {
     Raise,

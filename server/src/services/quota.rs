@@ -1,6 +1,6 @@
 //! The quota, before a request is proposed: one that does not fit raises the alarm and is refused, as in etcd.
 //!
-//! What was on its way already is looked at again when it is applied. A member near its
+//! Requests already in flight are checked again when they are applied. A member near its
 //! memory limit rejects the same requests with the same error; `memory::monitor` raises that alarm.
 
 use quorate_core::error::RequestError;

@@ -96,10 +96,7 @@ pub(super) async fn blobs(
         let message = sending.next().await?;
         Ok(message.map(|message| (message, sending)))
     });
-    *slot.lock().await = Transfer {
-        state: Some(messages.boxed()),
-        progressed: tokio::time::Instant::now(),
-    };
+    *slot.lock().await = Transfer::new(Some(messages.boxed()));
     Ok(Box::pin(stream::try_unfold(slot, |slot| async move {
         let message = next_message(&slot).await?;
         Ok(message.map(|message| (message, slot)))
@@ -115,7 +112,7 @@ async fn next_message(slot: &Slot<SnapshotStream>) -> Result<Option<pb::Snapshot
         ));
     };
     let message = messages.next().await.transpose();
-    transfer.progressed = tokio::time::Instant::now();
+    transfer.record_progress();
     message
 }
 

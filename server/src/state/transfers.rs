@@ -35,7 +35,18 @@ pub(crate) struct Transfer<T> {
     /// `None` before the transfer starts and after it is evicted.
     pub(crate) state: Option<T>,
     /// When the client last took a message.
-    pub(crate) progressed: Instant,
+    progressed: Instant,
+}
+
+impl<T> Transfer<T> {
+    pub(crate) fn new(state: Option<T>) -> Self {
+        let progressed = Instant::now();
+        Self { state, progressed }
+    }
+
+    pub(crate) fn record_progress(&mut self) {
+        self.progressed = Instant::now();
+    }
 }
 
 impl<T> fmt::Debug for Transfers<T> {
@@ -68,10 +79,7 @@ impl<T> Transfers<T> {
             let evicted = slots.iter().position(evict_if_stalled)?;
             slots.remove(evicted);
         }
-        let slot = Arc::new(Slot::new(Transfer {
-            state: None,
-            progressed: Instant::now(),
-        }));
+        let slot = Arc::new(Slot::new(Transfer::new(None)));
         slots.push(Arc::downgrade(&slot));
         Some(slot)
     }

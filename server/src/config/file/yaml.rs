@@ -10,7 +10,7 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use libyaml_safer as libyaml;
 use saphyr_parser as saphyr;
 
-/// Bounds the recursion of whoever walks or drops the tree. etcd's settings nest four deep.
+/// Bounds the recursion when the tree is walked or dropped. etcd's settings nest four deep.
 const DEPTH_MAX: usize = 100;
 
 const NULL_TAG: &str = "tag:yaml.org,2002:null";

@@ -96,8 +96,8 @@ async fn a_copy_without_its_wal_is_restored_with_a_warning() {
 
 #[tokio::test]
 async fn an_unusable_wal_is_reported_and_never_applied() {
-    let (member, stranger) = (killed_member().await, killed_member().await);
-    let (file, wal) = (checkpoint(&member), stranger.data_dir().join("member/wal"));
+    let (member, unrelated) = (killed_member().await, killed_member().await);
+    let (file, wal) = (checkpoint(&member), unrelated.data_dir().join("member/wal"));
     let directory = TempDir::new().unwrap();
     let mut arguments = vec!["snapshot", "restore", "--skip-hash-check"];
     arguments.extend([
