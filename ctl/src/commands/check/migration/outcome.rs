@@ -32,8 +32,13 @@ pub(super) fn predict(members: &[Seen]) -> Vec<String> {
 }
 
 fn membership(members: &[Seen]) -> String {
+    // A member that does not respond has a role only in the lists of the others.
+    let known = members.iter().filter_map(|it| it.answer.as_ref().ok());
+    let listed = known.filter_map(|it| it.membership.as_ref()).next();
+    let role =
+        |it: &Seen| it.is_learner() || listed.is_some_and(|list| list.get(&it.id) == Some(&true));
     let names = |is_learner: bool| {
-        let members = members.iter().filter(|it| it.is_learner() == is_learner);
+        let members = members.iter().filter(|it| role(it) == is_learner);
         let names: Vec<_> = members.map(Seen::title).collect();
         match names.is_empty() {
             true => "none".to_owned(),

@@ -127,7 +127,7 @@ impl<'a> Planner<'a> {
     }
 
     fn back_up(&self, file: &str) -> Vec<Step> {
-        let Some(member) = self.order.first() else {
+        let Some(member) = self.voters().next() else {
             return Vec::new();
         };
         let save = self.control(&member.endpoint, &["snapshot", "save", file]);
@@ -161,7 +161,12 @@ impl<'a> Planner<'a> {
         let line = known.and_then(|facts| facts.command_line.as_deref());
         let (arguments, _) = flags::again(line.and_then(|line| line.get(1..)).unwrap_or_default());
         let command = [program.to_owned()].into_iter().chain(arguments).collect();
-        let health = self.control(&member.endpoint, &["endpoint", "health"]);
+        let probe = if member.is_learner() {
+            "status"
+        } else {
+            "health"
+        };
+        let health = self.control(&member.endpoint, &["endpoint", probe]);
         vec![
             Step::new(&member.title(), Act::Stop, Vec::new()),
             Step::new(&member.title(), Act::Start, command),
@@ -175,8 +180,13 @@ impl<'a> Planner<'a> {
         Step::new("", Act::Run, hashes)
     }
 
+    /// Learners reject every request of the plan except `endpoint status`.
+    fn voters(&self) -> impl Iterator<Item = &&'a Seen> {
+        self.order.iter().filter(|member| !member.is_learner())
+    }
+
     fn all_endpoints(&self) -> String {
-        let endpoints = self.order.iter().map(|member| member.endpoint.as_str());
+        let endpoints = self.voters().map(|member| member.endpoint.as_str());
         endpoints.collect::<Vec<_>>().join(",")
     }
 

@@ -231,6 +231,27 @@ fn members_that_have_moved_stay() {
 }
 
 #[test]
+fn the_plan_asks_a_learner_only_for_its_status() {
+    let mut members = cluster("3.5.16");
+    members[2].answer.as_mut().unwrap().status.is_learner = true;
+    let report = Report::new(&members, None, &[]);
+    let lines = report.there.iter().map(Step::line);
+    let lines: Vec<_> = lines.filter(|line| line.contains("10.0.0.3")).collect();
+    assert_eq!(
+        lines,
+        ["quoratectl --endpoints http://10.0.0.3:2379 endpoint status"]
+    );
+}
+
+#[test]
+fn a_learner_that_never_started_is_predicted_to_be_a_learner() {
+    let mut members = vec![member(1, "3.5.16", "--data-dir=a"), silent(2)];
+    members[0].answer.as_mut().unwrap().membership = Some([(1, false), (2, true)].into());
+    let text = text::of(&Report::new(&members, None, &[]));
+    assert!(text.contains("voters: m1; learners: m2."), "{text}");
+}
+
+#[test]
 fn the_membership_and_the_fate_of_v2_keys_are_predicted() {
     let mut members = cluster("3.5.16");
     members[2].answer.as_mut().unwrap().status.is_learner = true;
