@@ -228,6 +228,14 @@ impl Member {
         })
     }
 
+    /// Uploads the writes that the automatic backup lacks.
+    #[cfg(not(madsim))]
+    pub(crate) async fn flush_backup(&mut self) {
+        if let Some(backup) = &mut self.backup {
+            backup.flush().await;
+        }
+    }
+
     /// Ends all threads; what the log took is durable then.
     pub(crate) async fn close(self) {
         for thread in self.io {

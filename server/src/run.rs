@@ -205,7 +205,11 @@ async fn run_on<D: SharedDisk>(
     };
     signals.end_hard();
     lines::closing(config);
+    #[cfg(not(madsim))]
+    let mut member = member;
     if asked {
+        #[cfg(not(madsim))]
+        member.flush_backup().await;
         shutdown::take_leave(&member.event_loop).await;
     }
     #[cfg(not(madsim))]

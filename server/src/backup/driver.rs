@@ -42,22 +42,37 @@ pub(super) struct Executor {
 }
 
 impl Driver {
-    /// Runs until it is stopped and the final upload has succeeded or failed.
-    pub(super) async fn run(mut self, mut stopped: oneshot::Receiver<()>) {
+    /// Runs until it is stopped and the final upload has succeeded or failed. Responds to each of
+    /// `flushes` when everything applied before it has been uploaded, or that has failed.
+    pub(super) async fn run(
+        mut self,
+        mut flushes: mpsc::Receiver<oneshot::Sender<()>>,
+        mut stopped: oneshot::Receiver<()>,
+    ) {
         let mut ticks = interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut running = JoinSet::new();
         let mut is_stopping = false;
-        while !self.writer.is_stopped() {
+        let mut flushing: Option<oneshot::Sender<()>> = None;
+        loop {
+            if self.writer.is_stopped() {
+                let Some(flushed) = flushing.take().filter(|_| !is_stopping) else {
+                    return;
+                };
+                self.writer.resume();
+                let _ = flushed.send(());
+            }
             while let Some((lane, action)) = self.writer.poll(self.observer.now()) {
                 running.spawn(run_action(Arc::clone(&self.executor), lane, action));
             }
             tokio::select! {
                 _ = &mut stopped, if !is_stopping => {
                     is_stopping = true;
-                    self.receive_observations();
-                    self.writer.observe(&self.observer.observe(None));
-                    self.writer.stop();
+                    self.upload_everything();
+                }
+                Some(flushed) = flushes.recv() => {
+                    flushing = Some(flushed);
+                    self.upload_everything();
                 }
                 Some(finished) = running.join_next() => {
                     let (lane, result) = finished.expect("an action's panic is its result");
@@ -68,6 +83,12 @@ impl Driver {
             }
             self.reporter.report(&mut self.writer, &self.observer);
         }
+    }
+
+    fn upload_everything(&mut self) {
+        self.receive_observations();
+        self.writer.observe(&self.observer.observe(None));
+        self.writer.stop();
     }
 
     fn receive_observations(&mut self) {

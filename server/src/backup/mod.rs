@@ -17,7 +17,7 @@ mod report;
 
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use quorate_backup::writer::{Settings, Writer};
 use quorate_core::replica::{Copied, Work};
@@ -38,9 +38,15 @@ use crate::rank::Rank;
 /// How long a member that ends waits for its last writes to be backed up.
 const FAREWELL: Duration = Duration::from_secs(3);
 
+/// The part of that time that may pass before the leadership transfer.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// The thread that makes backups.
 #[derive(Debug)]
 pub(crate) struct Backup {
+    flush: mpsc::Sender<oneshot::Sender<()>>,
+    /// The time that the shutdown has already spent on flushing.
+    waited: Duration,
     stop: oneshot::Sender<()>,
     ended: oneshot::Receiver<()>,
 }
@@ -77,21 +83,43 @@ impl Backup {
                 taken: Mutex::default(),
             }),
         };
+        let (flush, flushes) = mpsc::channel(1);
         let (stop, stopped) = oneshot::channel();
         let (end, ended) = oneshot::channel();
         let run = move || async move {
-            driver.run(stopped).await;
+            driver.run(flushes, stopped).await;
             // Nobody may wait for it.
             let _ = end.send(());
         };
         host::Runtime::new()?.start("backup", Rank::Background, run)?;
-        Ok(Self { stop, ended })
+        Ok(Self {
+            flush,
+            waited: Duration::ZERO,
+            stop,
+            ended,
+        })
+    }
+
+    /// Uploads all applied entries. A leader does so before it transfers leadership at shutdown,
+    /// because its successor may be shutting down too.
+    pub(crate) async fn flush(&mut self) {
+        let began = Instant::now();
+        let (flushed, done) = oneshot::channel();
+        if self.flush.try_send(flushed).is_ok()
+            && tokio::time::timeout(FLUSH_TIMEOUT, done).await.is_err()
+        {
+            warn!("the backup target is slow; the next leader has to upload the last writes");
+        }
+        self.waited += began.elapsed();
     }
 
     /// Has it write what there is, and waits for that, but not for a place that does not answer.
     pub(crate) async fn close(self) {
         let _ = self.stop.send(());
-        if tokio::time::timeout(FAREWELL, self.ended).await.is_err() {
+        if tokio::time::timeout(FAREWELL.saturating_sub(self.waited), self.ended)
+            .await
+            .is_err()
+        {
             warn!("the place of the backups does not answer; it lacks the last writes");
         }
     }

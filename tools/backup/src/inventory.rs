@@ -22,6 +22,10 @@ use crate::timestamps::PRECISION;
 /// Heartbeats that differ by less than this are concurrent: two heartbeat intervals.
 pub(crate) const CONCURRENT_MS: i64 = 10_000;
 
+/// A lineage starts after every heartbeat that it has read. One that was still being uploaded can
+/// be later, by the skew between the two clocks.
+const LATE_HEARTBEAT_MS: i64 = 2_000;
+
 /// The timelines of one cluster, with what their heads record.
 #[derive(Clone, Debug)]
 pub struct Inventory {
@@ -285,25 +289,39 @@ impl Summary {
 }
 
 /// The first and the last heartbeat of a lineage.
-type Lifetime = (i64, i64);
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Lifetime {
+    first: i64,
+    last: i64,
+    /// Whether the times are on the logical clock of the heads, and not those of version 0.1.0.
+    is_logical: bool,
+}
 
 fn lifetimes(timelines: &[Summary]) -> BTreeMap<String, Lifetime> {
     let mut lives = BTreeMap::<String, Lifetime>::new();
     for it in timelines.iter().map(Summary::original) {
-        let life = lives.entry(it.lineage.clone());
-        let life = life.or_insert((it.founded, it.heartbeat));
-        life.1 = life.1.max(it.heartbeat);
+        let life = lives.entry(it.lineage.clone()).or_insert(Lifetime {
+            first: it.founded,
+            last: it.heartbeat,
+            is_logical: true,
+        });
+        life.last = life.last.max(it.heartbeat);
+        life.is_logical &= it.complete.is_some();
     }
     lives
 }
 
 fn overlap(older: Lifetime, newer: Lifetime) -> bool {
-    older.1 > newer.0.saturating_add(CONCURRENT_MS)
+    let tolerance = match older.is_logical && newer.is_logical {
+        true => LATE_HEARTBEAT_MS,
+        false => CONCURRENT_MS,
+    };
+    older.last > newer.first.saturating_add(tolerance)
 }
 
 fn is_clone_of(own: Lifetime, older: Lifetime) -> bool {
-    let both_alive = overlap(older, own) && older.1.saturating_add(CONCURRENT_MS) >= own.1;
-    older.0 < own.0 && (older.1 >= own.1 || both_alive)
+    let both_alive = overlap(older, own) && older.last.saturating_add(CONCURRENT_MS) >= own.last;
+    older.first < own.first && (older.last >= own.last || both_alive)
 }
 
 /// The newest timeline that has `revision`. A gap in one lineage is never filled from an older

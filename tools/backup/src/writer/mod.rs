@@ -322,6 +322,11 @@ impl Writer {
         }
     }
 
+    /// Continues after [`Writer::stop`], which then only served to flush.
+    pub fn resume(&mut self) {
+        self.context.stop_at = None;
+    }
+
     /// Whether the final upload has succeeded or failed.
     pub fn is_stopped(&self) -> bool {
         self.context.stop_at.is_some_and(|index| match &self.role {

@@ -192,6 +192,11 @@ impl Upkeep {
             context.notices.push(Notice::Foreign(foreign));
         }
 
+        for damaged in inventory.damaged() {
+            let error = format!("delete this head, which no leader rewrites: {damaged}");
+            context.notices.push(Notice::Failed(error));
+        }
+
         let empty = Timeline::empty(&own.timeline);
         let summary = all.iter().find(|it| it.timeline.path == own.timeline);
         let timeline = summary.map_or(&empty, |it| &it.timeline);

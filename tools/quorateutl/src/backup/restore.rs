@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::time::Instant;
 
+use quorate_backup::Target;
 use quorate_core::offline::{Overseer, Plan};
 use quorate_etcd_cli::cobra::{Arguments, Flag};
 use quorate_etcd_cli::go::duration;
@@ -47,6 +48,13 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         let rebuilt = rebuild(&source.place, plan, target, data).await?;
         warn(&rebuilt.warnings);
         let revision = rebuilt.replay.revision();
+        if members.len() > 1 && target == Target::Newest {
+            warn(&[format!(
+                "every member must be restored to the same state. If the old cluster is still \
+                 running, restore all members, including this one, with --revision {}",
+                revision.0
+            )]);
+        }
         let bumped = match arguments.uint("bump-revision") {
             0 => None,
             bump => Some(bumped(revision, bump)?),

@@ -106,6 +106,28 @@ fn a_clone_that_outlives_the_original_deletes_none_of_it_and_needs_a_choice() {
 }
 
 #[test]
+fn a_drill_that_overlaps_for_one_heartbeat_is_not_taken_for_a_recovery() {
+    let mut world = running(FOREVER);
+    let drill = world.add_restored(State::default(), FOREVER);
+    busy(&mut world, 0, 8);
+    world.destroy(0);
+    busy(&mut world, drill, 30);
+    let restored = world.restored(Target::Newest);
+    assert!(matches!(restored, Err(Refusal::Rivals(..))), "{restored:?}");
+}
+
+#[test]
+fn a_damaged_head_of_an_earlier_leader_is_reported() {
+    let mut world = running(FOREVER);
+    let head = paths(&world, "/heads/").remove(0);
+    world.elect(0, 1);
+    world.objects.insert(head.clone(), Default::default());
+    world.run(30);
+    let is_report = |it: &Notice| matches!(it, Notice::Failed(error) if error.contains(&head));
+    assert!(world.clusters[0].notices.iter().any(is_report));
+}
+
+#[test]
 fn the_original_reclaims_its_lineage_from_a_copy_of_its_data() {
     for ticks in 0..60 {
         let mut world = running(FOREVER);

@@ -218,3 +218,33 @@ async fn a_relative_symlink_with_foreign_files_works_as_the_target() {
     assert!(verified.contains(&format!("revision {revision} ")));
     assert!(foreign.exists());
 }
+
+#[tokio::test]
+async fn a_leader_uploads_its_last_writes_before_it_transfers_leadership() {
+    let place = &Space::new();
+    // Only the leader backs up, as if its successor were shutting down too.
+    let mut members = Member::cluster(3);
+    start(&mut members);
+    let follower = (leader(&members).await + 1) % 3;
+    let mut first = members.remove(follower);
+    assert!(first.terminate().success());
+    let mut first = backed_up_to(place, vec![first]).remove(0);
+    first.start();
+    let status = first.maintenance().await.status(pb::StatusRequest {}).await;
+    let target_id = status.unwrap().into_inner().header.unwrap().member_id;
+    for member in &members {
+        // Only the leader accepts the request.
+        let mut maintenance = member.maintenance().await;
+        let _ = maintenance
+            .move_leader(pb::MoveLeaderRequest { target_id })
+            .await;
+    }
+    first.wait_for_log(IMAGED);
+    let revision = put(&first, 0).await.unwrap();
+    assert!(first.terminate().success());
+    let verified = verify(place, &[]);
+    assert!(
+        verified.contains(&format!("revision {revision} ")),
+        "{verified}"
+    );
+}
