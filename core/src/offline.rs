@@ -23,6 +23,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::raftpb::{ConfState, HardState};
+use sha1::{Digest as _, Sha1};
 
 use crate::apply::{self, ApplyError, Reconciliation, RecoverError};
 use crate::boundary::{SnapshotRecord, Write};
@@ -194,6 +195,11 @@ impl Backup {
         (contents.consistent_index, contents.term)
     }
 
+    /// See [`Replay::fingerprint`]. `revision` is the result of [`Backup::store_revision`].
+    pub fn fingerprint(&self, revision: Revision) -> u64 {
+        fingerprint(&self.loaded.contents, revision)
+    }
+
     /// The revision at which a member restored from the backup starts. Scans all rows.
     pub fn store_revision(&self, overseer: &mut impl Overseer) -> Result<Revision, ImageError> {
         // An empty store is at revision 1, and a compaction may have removed the newest rows.
@@ -222,6 +228,20 @@ impl Backup {
         let Loaded { contents, rows } = self.loaded;
         begin_cluster(disk, contents, rows, plan, overseer)
     }
+}
+
+fn fingerprint(contents: &Contents, revision: Revision) -> u64 {
+    let compacted = contents.scheduled_compact.unwrap_or_default().0.max(0);
+    let leases: BTreeSet<i64> = contents.leases.iter().map(|lease| lease.id).collect();
+    let auth = [
+        contents.auth.revision,
+        contents.auth.enabled.unwrap_or(false).into(),
+    ];
+    let numbers = [revision.0, compacted].into_iter().chain(leases);
+    let numbers = auth.into_iter().chain(numbers.map(i64::cast_unsigned));
+    let bytes: Vec<u8> = numbers.flat_map(u64::to_be_bytes).collect();
+    let digest = Sha1::digest(bytes);
+    u64::from_be_bytes(*digest.first_chunk().expect("SHA-1 has 20 bytes"))
 }
 
 /// Writes the data directory of a new cluster that begins with these data.

@@ -58,6 +58,12 @@ impl Replay {
         self.state.store.revision()
     }
 
+    /// Tells apart states of one cluster that clients could tell apart: a hash of the revisions,
+    /// the leases and the auth revision. Elections and restarts do not change it.
+    pub fn fingerprint(&self) -> u64 {
+        super::fingerprint(self.state.checkpoint().contents(), self.revision())
+    }
+
     /// What the data count against a quota.
     pub fn size_bytes(&self) -> u64 {
         self.state.store.size_bytes()

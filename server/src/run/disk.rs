@@ -1,5 +1,7 @@
 //! The disk of a member, before anything is read from it.
 
+#[cfg(not(madsim))]
+use std::path::Path;
 use std::path::PathBuf;
 
 #[cfg(not(madsim))]
@@ -68,6 +70,16 @@ fn open_wal_directory(disk: &mut MmapDisk, options: &wal::Options) -> Result<(),
             ));
         }
     }
+    if is_freshly_restored(
+        &disk.root().join(&default.directory),
+        Path::new(&options.directory),
+    ) {
+        return Err(format!(
+            "it holds the WAL from before the data directory was restored, which would undo the \
+             restore; replace its *.wal files with those in {}",
+            disk.root().join(&default.directory).display()
+        ));
+    }
     let directory = &options.directory;
     let opened = disk
         .make_directory(directory)
@@ -77,6 +89,24 @@ fn open_wal_directory(disk: &mut MmapDisk, options: &wal::Options) -> Result<(),
             "it is in use by another process; each member needs its own".into()
         }
         _ => error.message,
+    })
+}
+
+/// Whether a restore without `--wal-dir` wrote `default` after the last write to `dedicated`. A
+/// restored segment stays short until a member opens it.
+#[cfg(not(madsim))]
+fn is_freshly_restored(default: &Path, dedicated: &Path) -> bool {
+    let newest = |directory: &Path| {
+        let entries = directory.read_dir().into_iter().flatten().flatten();
+        let segments = entries.filter(|it| it.path().extension().is_some_and(|it| it == "wal"));
+        let files = segments.filter_map(|segment| segment.metadata().ok());
+        files
+            .filter_map(|file| Some((file.modified().ok()?, file.len())))
+            .max()
+    };
+    let both = newest(default).zip(newest(dedicated));
+    both.is_some_and(|((restored_at, length), (used_at, _))| {
+        restored_at > used_at && length < wal::Options::default().segment_bytes
     })
 }
 

@@ -191,8 +191,10 @@ fn restore(
         bump => Some(bumped(revision, bump)?),
     };
     let own = match &replayed {
-        Some(replayed) if members.len() > 1 => bind_to_replay(own, replayed),
-        _ => own,
+        _ if members.len() == 1 => own,
+        Some(replayed) => bind_to_state(own, replayed.state.fingerprint()),
+        None if source.has_digest() => own,
+        None => bind_to_state(own, backup.fingerprint(revision)),
     };
     let plan = Plan {
         members,
@@ -251,14 +253,13 @@ fn replay_wal(
     }
 }
 
-/// Makes the cluster ID depend on the last replayed entry. Members restored from the same file
-/// without that WAL hold other data at the same Raft index, and must not join this one.
-fn bind_to_replay(own: Metadata, replayed: &Replayed) -> Metadata {
-    let parts = [own.cluster.0, replayed.state.index().0, replayed.term.0];
-    let cluster = cluster_id(&parts.map(MemberId));
+/// Makes the cluster ID depend on the restored state. Copies from different members, or with and
+/// without their WAL, would hold different data at the same Raft index, and never converge.
+fn bind_to_state(own: Metadata, fingerprint: u64) -> Metadata {
+    let cluster = cluster_id(&[own.cluster.0, fingerprint].map(MemberId));
     log::line(
-        "warn",
-        "restore every member from the same database and WAL; others get another cluster ID",
+        "info",
+        "the cluster ID depends on the restored data; restore every member from the same copy",
         &[("cluster-id", log::text(format!("{:x}", cluster.0)))],
     );
     Metadata { cluster, ..own }

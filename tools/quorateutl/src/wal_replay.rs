@@ -23,14 +23,23 @@ pub(crate) struct Replayed {
     pub(crate) state: Replay,
     /// How many entries the checkpoint lacked.
     pub(crate) entries: usize,
-    /// The term of the last of them.
-    pub(crate) term: Term,
 }
 
 /// The WAL directory next to a checkpoint that still has its original name: `../wal` as in a data
 /// directory, or `wal` in the same directory.
 pub(crate) fn find(checkpoint: &str) -> Option<PathBuf> {
-    let checkpoint = files::resolve(checkpoint).ok()?;
+    // As given first, because `snap` may be a link to another volume.
+    let spellings = [
+        std::path::absolute(checkpoint).ok(),
+        files::resolve(checkpoint).ok(),
+    ];
+    spellings
+        .into_iter()
+        .flatten()
+        .find_map(|path| next_to(&path))
+}
+
+fn next_to(checkpoint: &Path) -> Option<PathBuf> {
     let directory = checkpoint.parent().filter(|_| checkpoint.ends_with("db"))?;
     let member = directory.parent().filter(|_| directory.ends_with("snap"));
     let mut candidates = member
@@ -67,12 +76,15 @@ pub(crate) fn replay(
     let entries = found
         .wal
         .read_entries(index.next(), Index(u64::MAX), u64::MAX)?;
-    let Some(last) = entries.last() else {
+    if entries.is_empty() {
         if found.hard_state.commit > index.0 {
             return Err(format!("it no longer holds entry {}", index.next().0).into());
         }
+        if at_checkpoint.is_empty() && found.hard_state.commit < index.0 {
+            return Err("it is older than the database".into());
+        }
         return Ok(None);
-    };
+    }
     let checkpoint = Some(Content::from(checkpoint));
     let mut state = Replay::begin(checkpoint, lease::Config::default(), usize::MAX)?;
     let owner = found.metadata.member;
@@ -87,7 +99,6 @@ pub(crate) fn replay(
     Ok(Some(Replayed {
         state,
         entries: entries.len(),
-        term: Term(last.term),
     }))
 }
 

@@ -4,7 +4,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use quorate_core::checkpoint::{DATABASE, DIRECTORY};
+use quorate_core::checkpoint::{DATABASE, DIRECTORY, snap};
 
 use crate::failure::Failure;
 use crate::files::segments;
@@ -180,11 +180,14 @@ impl Aside {
     }
 }
 
-/// The files in `directory`, without subdirectories such as `lost+found`.
+/// The database and snapshot files in `directory`. Other files belong to the operator.
 fn files_in(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let paths = directory.read_dir()?.map(|entry| Ok(entry?.path()));
     let mut files = paths.collect::<io::Result<Vec<PathBuf>>>()?;
-    files.retain(|path| path.is_file());
+    files.retain(|path| {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        name == "db" || snap::is_file_name(&name)
+    });
     Ok(files)
 }
 

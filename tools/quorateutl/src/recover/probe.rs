@@ -157,6 +157,8 @@ async fn connect(url: &str) -> io::Result<Port> {
     if url.scheme.is_unix() {
         return match with_timeout(UnixStream::connect(url.address())).await {
             Ok(_) => Ok(Port::Open),
+            // A relative path starts at the member's working directory, which is unknown here.
+            Err(error) if !url.address().starts_with('/') => Err(error),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(Port::Closed),
             Err(error) if error.kind() == ErrorKind::ConnectionRefused => Ok(Port::Closed),
             Err(error) => Err(error),

@@ -127,3 +127,54 @@ async fn members_restored_with_and_without_the_wal_do_not_form_one_cluster() {
     assert_eq!(count(&members[0]).await, 2);
     members[2].wait_for_log("cluster ID mismatch");
 }
+
+#[tokio::test]
+async fn copies_of_different_age_do_not_form_one_cluster() {
+    let (mut source, directory) = (killed_member().await, TempDir::new().unwrap());
+    let older = copy_without_wal(&source, &directory);
+    let mut members = Member::cluster(3);
+    restore(&older, &members, 2, &[]);
+    // Each restart adds log entries, but leaves the data as it is.
+    for number in 0..2 {
+        source.start();
+        assert!(source.terminate().success());
+        restore(&checkpoint(&source), &members, number, &[]);
+    }
+    members.iter_mut().for_each(Member::launch);
+    members[0].wait_ready();
+    members[2].wait_for_log("cluster ID mismatch");
+}
+
+#[tokio::test]
+async fn the_wal_is_found_if_snap_is_a_link_and_reported_if_it_is_stale() {
+    let (mut member, volume) = (killed_member().await, TempDir::new().unwrap());
+    let (snap, moved) = (
+        member.data_dir().join("member/snap"),
+        volume.path().join("files"),
+    );
+    std::fs::rename(&snap, &moved).unwrap();
+    std::os::unix::fs::symlink(&moved, &snap).unwrap();
+    assert_eq!(restore_alone(&checkpoint(&member), &[]).await.1, 2);
+
+    let stale = std::fs::read(first_segment(&member)).unwrap();
+    member.start();
+    assert!(member.terminate().success());
+    std::fs::write(first_segment(&member), stale).unwrap();
+    let (log, _) = restore_alone(&checkpoint(&member), &[]).await;
+    assert!(log.contains("it is older than the database"), "{log}");
+}
+
+#[tokio::test]
+async fn a_wal_from_before_the_restore_is_not_replayed_on_it() {
+    let (source, wal) = (killed_member().await, TempDir::new().unwrap());
+    let mut members = Member::cluster(1);
+    let mut member = members
+        .remove(0)
+        .with(&["--wal-dir", wal.path().to_str().unwrap()]);
+    member.start();
+    assert!(member.terminate().success());
+    std::fs::remove_dir_all(member.data_dir()).unwrap();
+    restore(&checkpoint(&source), std::slice::from_ref(&member), 0, &[]);
+    member.launch();
+    member.wait_for_log("would undo the restore");
+}

@@ -199,10 +199,9 @@ async fn a_member_that_returns_while_the_prompt_is_open_prevents_recovery() {
 #[tokio::test]
 async fn an_unreachable_member_needs_the_operators_word() {
     let mut member = Member::alone();
-    // Connecting to a socket below a regular file neither succeeds nor is refused.
-    let file = tempfile::NamedTempFile::new().unwrap();
+    // A relative socket path may exist in the member's working directory.
     let add = pb::MemberAddRequest {
-        peer_urls: vec![format!("unix://{}/peer", file.path().display())],
+        peer_urls: vec!["unix://absent:1".to_owned()],
         is_learner: false,
     };
     let added = member.membership().await.member_add(add).await.unwrap();
@@ -225,7 +224,9 @@ async fn an_interrupted_recovery_is_undone_by_the_next_run() {
     members[1].kill();
     members[2].kill();
     let data = members[0].data_dir();
+    std::fs::write(data.join("member/snap/notes"), "").unwrap();
     assert!(recover(&data, "yes").0);
+    assert!(data.join("member/snap/notes").exists());
     let new_database = std::fs::read(data.join("member/snap/db")).unwrap();
     let wrong_wal = ["recover", "--data-dir", ".", "--wal-dir", "elsewhere"];
     refused(&data, &wrong_wal, 1);
