@@ -11,7 +11,7 @@ use std::thread::{Scope, ScopedJoinHandle};
 
 use bytes::Bytes;
 use quorate_core::checkpoint::MemberRecord;
-use quorate_core::member::cluster_id;
+use quorate_core::member::member_id;
 use quorate_core::offline::{Backup, OfflineError, Overseer, Plan};
 use quorate_core::types::{MemberId, Revision};
 use quorate_core::wal::Metadata;
@@ -190,18 +190,18 @@ fn restore(
         0 => None,
         bump => Some(bumped(revision, bump)?),
     };
-    let own = match &replayed {
-        _ if members.len() == 1 => own,
-        Some(replayed) => bind_to_state(own, replayed.state.fingerprint()),
-        None if source.has_digest() => own,
-        None => bind_to_state(own, backup.fingerprint(revision)),
-    };
-    let plan = Plan {
+    let mut plan = Plan {
         members,
         own,
         log: destination.wal_options(),
         bumped,
     };
+    match &replayed {
+        Some(replayed) => bind_to_state(&mut plan, replayed.state.fingerprint()),
+        // A saved snapshot keeps etcdutl's IDs: there is one file, and it does not change.
+        None if source.has_digest() => {}
+        None => bind_to_state(&mut plan, backup.fingerprint(revision)),
+    }
     let disk = MmapDisk::open(&destination.data).map_err(Failure::general)?;
     let restored = match replayed {
         Some(replayed) => replayed.state.restore(disk, &plan, reading),
@@ -253,16 +253,23 @@ fn replay_wal(
     }
 }
 
-/// Makes the cluster ID depend on the restored state. Copies from different members, or with and
-/// without their WAL, would hold different data at the same Raft index, and never converge.
-fn bind_to_state(own: Metadata, fingerprint: u64) -> Metadata {
-    let cluster = cluster_id(&[own.cluster.0, fingerprint].map(MemberId));
+/// Makes the member IDs of a cluster of several depend on the restored state. Members restored to
+/// different states would hold different data at the same Raft index, and never converge. With
+/// different IDs they reject each other's messages.
+pub(crate) fn bind_to_state(plan: &mut Plan, fingerprint: u64) {
+    if plan.members.len() == 1 {
+        return;
+    }
+    let bind = |id: MemberId| member_id(&[], &format!("{:x}-{fingerprint:x}", id.0), None);
+    for member in &mut plan.members {
+        member.id = bind(member.id);
+    }
+    plan.own.member = bind(plan.own.member);
     log::line(
         "info",
-        "the cluster ID depends on the restored data; restore every member from the same copy",
-        &[("cluster-id", log::text(format!("{:x}", cluster.0)))],
+        "restore every member to this state; one with another fingerprint cannot join",
+        &[("fingerprint", log::text(format!("{fingerprint:x}")))],
     );
-    Metadata { cluster, ..own }
 }
 
 /// Where the new cluster begins that is `bump` revisions ahead of the backup.

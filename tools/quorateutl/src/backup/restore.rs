@@ -3,7 +3,6 @@
 use std::path::Path;
 use std::time::Instant;
 
-use quorate_backup::Target;
 use quorate_core::offline::{Overseer, Plan};
 use quorate_etcd_cli::cobra::{Arguments, Flag};
 use quorate_etcd_cli::go::duration;
@@ -15,7 +14,7 @@ use crate::destination::Destination;
 use crate::failure::Failure;
 use crate::output;
 use crate::progress::{Progress, Unit};
-use crate::restore::{self, bumped, check_bump, cluster};
+use crate::restore::{self, bind_to_state, bumped, check_bump, cluster};
 
 pub(crate) const FLAGS: &[Flag] = &[
     restore::BUMP_REVISION,
@@ -48,24 +47,18 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         let rebuilt = rebuild(&source.place, plan, target, data).await?;
         warn(&rebuilt.warnings);
         let revision = rebuilt.replay.revision();
-        if members.len() > 1 && target == Target::Newest {
-            warn(&[format!(
-                "every member must be restored to the same state. If the old cluster is still \
-                 running, restore all members, including this one, with --revision {}",
-                revision.0
-            )]);
-        }
         let bumped = match arguments.uint("bump-revision") {
             0 => None,
             bump => Some(bumped(revision, bump)?),
         };
         let words = reached(&rebuilt);
-        let plan = Plan {
+        let mut plan = Plan {
             members,
             own,
             log: destination.wal_options(),
             bumped,
         };
+        bind_to_state(&mut plan, rebuilt.replay.fingerprint());
         write(rebuilt, data, &plan)?;
         Ok(words)
     });

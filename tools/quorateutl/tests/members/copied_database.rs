@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use quorate_proto::etcdserverpb as pb;
 use tempfile::TempDir;
 
 use crate::backup::refused;
@@ -43,6 +44,17 @@ async fn restore_alone(file: &Path, more: &[&str]) -> (String, i64) {
     let log = restore(file, &members, 0, more);
     members[0].start();
     (log, count(&members[0]).await)
+}
+
+/// Asserts that the first two members form a cluster, and that the third is not part of it.
+pub(crate) async fn assert_only_third_is_excluded(members: &[Member]) {
+    members[0].wait_ready();
+    let request = pb::MemberListRequest { linearizable: true };
+    let list = members[0].membership().await.member_list(request).await;
+    let list = list.unwrap().into_inner().members;
+    let third = list.iter().find(|member| member.name == "m2").unwrap();
+    members[2].wait_for_log("local-member-id");
+    assert!(!members[2].has_logged(&format!(r#""local-member-id":"{:x}""#, third.id)));
 }
 
 fn checkpoint(member: &Member) -> PathBuf {
@@ -125,7 +137,7 @@ async fn members_restored_with_and_without_the_wal_do_not_form_one_cluster() {
     members.iter_mut().for_each(Member::launch);
     members[0].wait_ready();
     assert_eq!(count(&members[0]).await, 2);
-    members[2].wait_for_log("cluster ID mismatch");
+    assert_only_third_is_excluded(&members).await;
 }
 
 #[tokio::test]
@@ -141,8 +153,7 @@ async fn copies_of_different_age_do_not_form_one_cluster() {
         restore(&checkpoint(&source), &members, number, &[]);
     }
     members.iter_mut().for_each(Member::launch);
-    members[0].wait_ready();
-    members[2].wait_for_log("cluster ID mismatch");
+    assert_only_third_is_excluded(&members).await;
 }
 
 #[tokio::test]

@@ -9,6 +9,7 @@ use quorate_proto::etcdserverpb as pb;
 use super::{IMAGED, Space, backed_up_to, hash, objects, put, restore, text, until};
 use crate::backup::{printed, refused};
 use crate::cluster::{leader, start};
+use crate::copied_database::assert_only_third_is_excluded;
 use crate::quorateutl;
 use crate::support::Member;
 
@@ -247,4 +248,28 @@ async fn a_leader_uploads_its_last_writes_before_it_transfers_leadership() {
         verified.contains(&format!("revision {revision} ")),
         "{verified}"
     );
+}
+
+#[tokio::test]
+async fn members_restored_from_a_growing_backup_do_not_form_one_cluster() {
+    let place = &Space::new();
+    let source = started(place);
+    let mut members = Member::cluster(3);
+    let cluster = members
+        .iter()
+        .map(|it| format!("{}={}", it.name, it.peer_url));
+    let cluster = cluster.collect::<Vec<_>>().join(",");
+    let restore = |member: &Member| {
+        let data = member.data_dir();
+        let mut arguments = vec!["backup", "restore", &place.address];
+        arguments.extend(["--data-dir", text(&data), "--name", &member.name]);
+        arguments.extend(["--initial-cluster", &cluster]);
+        arguments.extend(["--initial-advertise-peer-urls", &member.peer_url]);
+        printed(Path::new("."), &arguments);
+    };
+    restore(&members[2]);
+    until_restorable(place, put(&source, 0).await.unwrap()).await;
+    members[..2].iter().for_each(restore);
+    members.iter_mut().for_each(Member::launch);
+    assert_only_third_is_excluded(&members).await;
 }
