@@ -142,7 +142,8 @@ fn objects(place: &Space, prefix: &str) -> Vec<PathBuf> {
     found
 }
 
-#[tokio::test]
+// Polling the backup blocks this thread, so the writer task needs its own.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_cluster_that_is_lost_whole_lacks_at_most_ten_seconds_of_writes() {
     let place = &Space::new();
     let mut members = backed_up_to(place, Member::cluster(1));
