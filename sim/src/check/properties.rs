@@ -1,0 +1,413 @@
+//! The properties that the simulator checks, each with the usual name of its violation.
+
+/// A guarantee that the simulator checks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Property {
+    id: &'static str,
+    anomaly: &'static str,
+    description: &'static str,
+}
+
+impl Property {
+    /// Returns every property, in the order of [`PROPERTIES`].
+    pub fn all() -> &'static [Self] {
+        ALL
+    }
+
+    /// Looks up a property by its ID. Panics and test assertions are not properties.
+    pub fn find(id: &str) -> Option<&'static Self> {
+        ALL.iter().find(|property| property.id == id)
+    }
+
+    /// The stable ID that scenario files and JSON output use, such as `linearizable.read`.
+    pub fn id(&self) -> &'static str {
+        self.id
+    }
+
+    /// The usual name of a violation, such as "Stale read".
+    pub fn anomaly(&self) -> &'static str {
+        self.anomaly
+    }
+
+    /// One full sentence that states what must hold.
+    pub fn description(&self) -> &'static str {
+        self.description
+    }
+}
+
+/// The ID and description of every property. Violations and fact counts use the same IDs.
+pub const PROPERTIES: &[(&str, &str)] = &{
+    let mut rows = [("", ""); ALL.len()];
+    let mut row = 0;
+    while row < ALL.len() {
+        rows[row] = (ALL[row].id, ALL[row].description);
+        row += 1;
+    }
+    rows
+};
+
+const fn property(id: &'static str, anomaly: &'static str, description: &'static str) -> Property {
+    Property {
+        id,
+        anomaly,
+        description,
+    }
+}
+
+const ALL: &[Property] = &[
+    property(
+        "raft.election-safety",
+        "Split brain",
+        "At most one leader is elected in each term (Raft paper, figure 3).",
+    ),
+    property(
+        "raft.one-vote",
+        "Double vote",
+        "A member votes for at most one candidate per term, even across restarts.",
+    ),
+    property(
+        "raft.log-matching",
+        "Log mismatch",
+        "If two logs have an entry with the same index and term, they are identical up to and including that entry.",
+    ),
+    property(
+        "raft.leader-completeness",
+        "Leader missing a committed entry",
+        "A leader's log contains every entry that was committed in an earlier term.",
+    ),
+    property(
+        "raft.committed-immutable",
+        "Committed entry overwritten",
+        "No member replaces a committed entry or commits a different entry at the same index.",
+    ),
+    property(
+        "raft.committed-on-quorum",
+        "Commit without quorum",
+        "An entry is committed only after a quorum of voters has synced it to disk.",
+    ),
+    property(
+        "raft.own-term",
+        "Unsafe commit of an earlier term",
+        "A leader commits entries by counting replicas only if they are from its own term (Raft paper, section 5.4.2).",
+    ),
+    property(
+        "raft.confirmed",
+        "Stale read",
+        "A linearizable read or lease renewal is served only after a quorum has confirmed the leader since the request arrived.",
+    ),
+    property(
+        "raft.monotone",
+        "Raft state regression",
+        "A running member's term, commit index and applied index never decrease, and applied index <= commit index <= last index.",
+    ),
+    property(
+        "raft.promise",
+        "Acknowledgment before fsync",
+        "A member syncs a vote or log entries to disk before it sends the vote or acknowledges the entries.",
+    ),
+    property(
+        "raft.members",
+        "Membership divergence",
+        "Each member's list of voters and learners matches the committed log at its applied index.",
+    ),
+    property(
+        "raft.conf-state",
+        "Raft configuration divergence",
+        "The configuration that Raft uses for quorums matches the committed log at the applied index and is never joint.",
+    ),
+    property(
+        "members.intersection",
+        "Unsafe membership change",
+        "Membership changes happen one at a time, and every quorum before a change overlaps every quorum after it.",
+    ),
+    property(
+        "members.urls",
+        "Peer URL divergence",
+        "The peer URLs that a member stores and connects to match the committed log at its applied index.",
+    ),
+    property(
+        "members.promotion",
+        "Premature learner promotion",
+        "A learner is promoted only after it has synced at least 90% of the leader's log.",
+    ),
+    property(
+        "members.strict",
+        "Wrong reconfiguration check",
+        "With strict reconfiguration checks, a membership change is rejected if, and only if, too few voters are started or connected for a quorum.",
+    ),
+    property(
+        "raft.purge-order",
+        "Unsafe log truncation",
+        "A member purges only log entries that its checkpoint covers, and a checkpoint covers only applied entries.",
+    ),
+    property(
+        "raft.purged",
+        "Wrong WAL retention",
+        "A WAL purge removes every segment that is no longer needed and keeps every segment that is.",
+    ),
+    property(
+        "snapshot.content",
+        "Inconsistent snapshot",
+        "A checkpoint or snapshot contains exactly the state that the committed log produces at its index.",
+    ),
+    property(
+        "snapshot.rows",
+        "Wrong history in snapshot",
+        "A checkpoint or snapshot contains exactly the key revisions that compaction has not removed.",
+    ),
+    property(
+        "snapshot.discarded",
+        "Leaked snapshot file",
+        "After all faults end, no member keeps a snapshot file that it received but did not install.",
+    ),
+    property(
+        "durable.ack",
+        "Write acknowledged before durable",
+        "A write is acknowledged to the client only after a quorum of voters has synced it to disk.",
+    ),
+    property(
+        "durable.recovered",
+        "Data loss on restart",
+        "A member that restarts recovers everything that it had synced to disk, unchanged.",
+    ),
+    property(
+        "durable.platter",
+        "Synced data not durable",
+        "Everything that the WAL reports as synced would survive an immediate power loss.",
+    ),
+    property(
+        "durable.copied",
+        "Inconsistent WAL copy",
+        "A copy of a member's WAL contains the entries as they were written, without gaps.",
+    ),
+    property(
+        "state.revision",
+        "Revision divergence",
+        "A member's revision and compact revision match the committed log at its applied index.",
+    ),
+    property(
+        "state.content",
+        "Data inconsistency",
+        "A member's keys and their history match the reference model, and HashKV is the same on all members.",
+    ),
+    property(
+        "linearizable.write",
+        "Lost or misreported write",
+        "An acknowledged write is committed after the request arrived, and its response matches the reference model.",
+    ),
+    property(
+        "linearizable.read",
+        "Stale or incorrect read",
+        "A linearizable read reflects every write that was committed before the request arrived, and only committed writes.",
+    ),
+    property(
+        "linearizable.history",
+        "Non-linearizable history",
+        "The history that clients observed is linearizable, and the black-box checker agrees with the committed log.",
+    ),
+    property(
+        "serializable.read",
+        "Inconsistent serializable read",
+        "A serializable read matches the reference model at the member's revision, and that revision never decreases.",
+    ),
+    property(
+        "watch.delivery",
+        "Missed or wrong watch event",
+        "A watch delivers every matching event exactly once, in revision order, and no other events.",
+    ),
+    property(
+        "watch.progress",
+        "Wrong watch progress notification",
+        "A progress notification is never ahead of an undelivered event or behind the watch's position.",
+    ),
+    property(
+        "watch.compacted",
+        "Spurious watch cancellation",
+        "A watch is canceled as compacted only if the next revision that it needs is below the compact revision.",
+    ),
+    property(
+        "watch.live",
+        "Stalled watch",
+        "After all faults end, every watch receives all of its remaining events.",
+    ),
+    property(
+        "lease.never-early",
+        "Early lease expiry",
+        "A lease lasts at least its TTL after the last acknowledged grant or renewal, measured on the fastest clock.",
+    ),
+    property(
+        "lease.ends",
+        "Late lease expiry",
+        "After all faults end, every lease that is not renewed expires within a bounded time.",
+    ),
+    property(
+        "lease.renewal",
+        "Invalid lease renewal",
+        "A renewal succeeds only for a lease that still exists, and it returns the granted TTL.",
+    ),
+    property(
+        "lease.noted",
+        "Unexpected lease checkpoint",
+        "Lease checkpoints are written to the Raft log only if lease checkpointing is enabled.",
+    ),
+    property(
+        "lease.known",
+        "Wrong lease information",
+        "A lease query reports the leases that existed when it arrived, with the correct keys and TTL, and none that were already gone.",
+    ),
+    property(
+        "lease.keys",
+        "Non-atomic lease revocation",
+        "Revoking a lease deletes all of its keys in one revision that changes nothing else.",
+    ),
+    property(
+        "lock.exclusive",
+        "Mutual exclusion violation",
+        "Only the client whose key has the lowest create revision holds a lock or leads an election.",
+    ),
+    property(
+        "lock.own-key",
+        "Lock acquired without its key",
+        "A client's own key exists at the revision at which it acquires a lock or wins an election.",
+    ),
+    property(
+        "converge.equal",
+        "Replica divergence",
+        "After all faults end, all members reach the same state.",
+    ),
+    property(
+        "converge.images",
+        "Checkpoint divergence",
+        "After all faults end, all members write byte-identical checkpoints at the same index.",
+    ),
+    property(
+        "converge.live",
+        "Liveness failure",
+        "After all faults end, the cluster serves writes and reads within a bounded time.",
+    ),
+    property(
+        "auth.decision",
+        "Wrong authorization decision",
+        "A member allows or denies each request by etcd's rules, using the users and roles at its applied index.",
+    ),
+    property(
+        "auth.stored",
+        "Wrong auth data in snapshot",
+        "A checkpoint or snapshot contains the users and roles that existed at its index.",
+    ),
+    property(
+        "contract.answer",
+        "Invalid response",
+        "Each request receives at most one response, and the response matches the type of the request.",
+    ),
+    property(
+        "recover.kept",
+        "Data loss in quorum recovery",
+        "A member that is recovered after quorum loss keeps every entry that it knew was committed, and its state matches the log.",
+    ),
+    property(
+        "recover.apart",
+        "Unsafe quorum recovery",
+        "Quorum recovery is rejected while another member may still be serving, and it reuses no ID from the old cluster.",
+    ),
+    property(
+        "recover.works",
+        "Failed quorum recovery",
+        "A recovered cluster accepts a write within two minutes, at a revision that the old cluster never reached.",
+    ),
+    property(
+        "corruption.no-false-alarm",
+        "False corruption alarm",
+        "No corruption check reports damage and no member raises CORRUPT unless data was corrupted.",
+    ),
+    property(
+        "corruption.member",
+        "Wrong member blamed for corruption",
+        "A CORRUPT alarm names the corrupted member, or no member if there is no majority.",
+    ),
+    property(
+        "corruption.start",
+        "Wrong initial corruption check",
+        "The initial corruption check stops a member from starting if, and only if, a peer has a different hash for the same revisions.",
+    ),
+    property(
+        "corruption.found",
+        "Undetected corruption",
+        "Corruption that a hash comparison can detect is reported within a bounded time.",
+    ),
+    property(
+        "corruption.asked",
+        "Misplaced corruption check",
+        "The leader, and no other member, runs the full corruption check.",
+    ),
+    property(
+        "corruption.refusal",
+        "CORRUPT alarm not enforced",
+        "While CORRUPT is raised, every member reports the alarm, rejects writes and still serves reads.",
+    ),
+    property(
+        "quota.space",
+        "Wrong NOSPACE handling",
+        "Only a member over its quota rejects writes for lack of space, and it then raises NOSPACE.",
+    ),
+    property(
+        "quota.refused",
+        "Quota not enforced",
+        "A member never acknowledges a write that exceeds its quota, and it never underestimates its database size.",
+    ),
+    property(
+        "contract.patience",
+        "Missed request timeout",
+        "Every request either completes or fails with a timeout error by its deadline.",
+    ),
+    property(
+        "contract.once",
+        "Duplicate write",
+        "A request is committed to the Raft log at most once.",
+    ),
+    property(
+        "contract.id",
+        "Request ID reuse",
+        "A member never assigns a request ID that is already in its own log, even if its clock moves backward.",
+    ),
+    property(
+        "contract.error",
+        "Unexpected error",
+        "A request fails only with an error that is valid for its type and for the state of the cluster.",
+    ),
+    property(
+        "contract.output",
+        "Core output contract violation",
+        "The core's outputs follow its interface contract: for example, writes are numbered consecutively and nothing follows a stop.",
+    ),
+];
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn every_property_has_its_own_anomaly_name_and_one_full_sentence() {
+        let is_capitalized = |text: &str| text.starts_with(|first: char| first.is_uppercase());
+        let mut names = BTreeSet::new();
+        for (id, description) in PROPERTIES {
+            let name = Property::find(id).expect("a listed property").anomaly();
+            assert!(is_capitalized(name) && !name.ends_with('.'), "{id}: {name}");
+            assert!(names.insert(name), "{id}: another property is also {name}");
+            let is_sentence = is_capitalized(description)
+                && description.ends_with('.')
+                && !description.contains(". ");
+            assert!(is_sentence, "{id}: {description}");
+        }
+    }
+
+    #[test]
+    fn a_property_is_found_by_its_id() {
+        let anomaly = |id| Property::find(id).map(Property::anomaly);
+        assert_eq!(anomaly("raft.election-safety"), Some("Split brain"));
+        assert_eq!(anomaly("panic"), None);
+    }
+}
