@@ -208,7 +208,7 @@ pub(crate) fn free_ports(count: usize) -> Result<Vec<u16>, String> {
         listeners.extend(TcpListener::bind(("127.0.0.1", port)));
     }
     if listeners.len() < count {
-        return Err("no free port".into());
+        return Err("cannot find enough free ports for the cluster".into());
     }
     listeners
         .iter()

@@ -9,10 +9,11 @@ use rustix::thread::{CpuSet, gettid, sched_setaffinity};
 pub(crate) fn stay_on(core: usize) -> Result<(), String> {
     let mut cores = CpuSet::new();
     if core >= CpuSet::MAX_CPU {
-        return Err(format!("there is no core {core}"));
+        return Err(format!("CPU core {core} does not exist"));
     }
     cores.set(core);
-    sched_setaffinity(None, &cores).map_err(|error| format!("core {core}: {error}"))
+    sched_setaffinity(None, &cores)
+        .map_err(|error| format!("cannot pin a thread to CPU core {core}: {error}"))
 }
 
 /// Gives this thread the largest share of its core: what it measures is then how long a server takes to answer, not how long
@@ -20,7 +21,10 @@ pub(crate) fn stay_on(core: usize) -> Result<(), String> {
 pub(crate) fn go_first() {
     const FIRST: i32 = -20;
     if let Err(error) = setpriority_process(None, FIRST) {
-        println!("the well-behaved clients wait for their core as the servers do: {error}");
+        println!(
+            "warning: cannot raise the clients' thread priority, so latencies may include time spent waiting \
+             for a CPU: {error}"
+        );
     }
 }
 
@@ -38,5 +42,6 @@ pub(crate) fn go_at_once() -> bool {
 /// Gives this thread, and the processes that it starts, what others leave of the cores.
 pub(crate) fn go_last() -> Result<(), String> {
     const LAST: i32 = 19;
-    setpriority_process(None, LAST).map_err(|error| format!("the lowest priority: {error}"))
+    setpriority_process(None, LAST)
+        .map_err(|error| format!("cannot lower the thread priority: {error}"))
 }

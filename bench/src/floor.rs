@@ -27,25 +27,25 @@ const WATCHERS: usize = 3;
 const LOG_BYTES: u64 = 4 << 20;
 
 const FIGURES: [&str; 7] = [
-    "a write and its sync, median, ms",
-    "a put that is nothing else, median, ms",
-    "the same in syncs",
-    "500 such puts a second to 3 watchers, p99, ms",
-    "1,500 a second, the server's CPU, cores",
-    "all cores busy: the machine stands, %",
-    "its longest standstill, ms",
+    "write and fsync: median latency, ms",
+    "minimal put: median latency, ms",
+    "minimal put: multiple of the fsync latency",
+    "500 minimal puts/s with 3 watchers: p99 latency, ms",
+    "1,500 minimal puts/s with 3 watchers: server CPU, cores",
+    "all cores busy: time lost to system-wide stalls, %",
+    "all cores busy: longest stall, ms",
 ];
 
 /// Where and for how long.
 #[derive(Args)]
 pub(crate) struct Options {
-    /// A directory on the disk that is measured.
+    /// Directory on the disk that you want to measure.
     #[arg(long)]
     directory: Option<PathBuf>,
-    /// Milliseconds of each of the five loads of a round.
+    /// Duration of each of the five workloads in a round.
     #[arg(long, default_value_t = 2_000, value_parser = clap::value_parser!(u64).range(1..=600_000))]
     milliseconds: u64,
-    /// Medians of so many count.
+    /// Number of rounds. The median is reported.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
 }
@@ -61,7 +61,7 @@ pub(crate) fn run(options: &Options) -> Result<bool, String> {
         let time = Duration::from_millis(options.milliseconds);
         rounds.push(round(&mut log, time).map_err(fail)?);
     }
-    println!("| figure | median (lowest to highest) |\n|---|--:|");
+    println!("| measurement | median (min to max) |\n|---|--:|");
     for (number, what) in FIGURES.iter().enumerate() {
         let spread = Spread::of(rounds.iter().map(|round| round[number]).collect());
         println!("| {what} | {} |", spread.text());

@@ -189,7 +189,7 @@ impl Connection {
             Ok(0) => return Err(io::Error::other("the server closed the connection")),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                 let seconds = PATIENCE.as_secs();
-                return Err(io::Error::other(format!("no answer for {seconds} s")));
+                return Err(io::Error::other(format!("no response for {seconds} s")));
             }
             outcome => outcome?,
         };
@@ -286,7 +286,7 @@ impl Connection {
                 self.send_window += i64::from(step & WINDOW_MAX);
                 self.send_waiting();
             }
-            GOAWAY => return Err(io::Error::other("the server says goodbye")),
+            GOAWAY => return Err(io::Error::other("the server sent GOAWAY")),
             _ => {}
         }
         let ends = matches!(kind, DATA | HEADERS | CONTINUATION) && flags & END_STREAM != 0;

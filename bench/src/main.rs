@@ -33,7 +33,7 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 
-/// Quorate beside a real etcd.
+/// Benchmarks and compatibility tests that compare Quorate with etcd.
 #[derive(Parser)]
 #[command(version)]
 struct Arguments {
@@ -43,38 +43,41 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Sends the same random operations to two empty servers and compares every answer, watch event and hash.
+    /// Send the same random operations to Quorate and etcd, and compare responses, watch events and
+    /// hashes.
     Differential(differential::Options),
-    /// Sends requests in every encoding that is legal to etcd and Quorate members, alone or of one cluster, and compares.
+    /// Fuzz the protobuf encoding of requests, and check that Quorate and etcd handle them the same
+    /// way.
     Encodings(encodings::Options),
-    /// Measures both side by side under the same load and prints ratios.
+    /// Compare throughput, latency, CPU time and memory with etcd under the same load.
     Compare(compare::Options),
-    /// Measures backups, restores, restarts and new members of a large store side by side.
+    /// Compare the time and memory that a backup, a restore, a restart and a new member need.
     Upkeep(compare::upkeep::Options),
-    /// Measures memory, disk and delay side by side while a store of Kubernetes objects grows.
+    /// Compare memory, disk space and read latency as a store of Kubernetes objects grows.
     Memory(memory::Options),
-    /// Measures both side by side under what Kubernetes asks of its store, in nine ways.
+    /// Compare Quorate with etcd under nine Kubernetes workloads.
     Kubernetes(kubernetes::Options),
-    /// Measures what one greedy client costs others, in both.
+    /// Measure how much one high-volume client raises the latency of other clients.
     Greedy(compare::greedy::Options),
-    /// Measures the longest wait of a put while the server lists, hashes, saves or compacts all that it holds.
+    /// Measure worst-case put latency during lists, hashing, backups and compaction.
     Pauses(pauses::Options),
-    /// Measures what this machine leaves to a server: a sync, a put that is nothing else, and standstills.
+    /// Measure this machine's baseline: fsync latency, the fastest possible put, and system-wide
+    /// stalls.
     Floor(floor::Options),
-    /// Loads one running server with the cheap client and prints what it took.
+    /// Send load to a running server, and report throughput and latency.
     Load(compare::load::Options),
-    /// Kills and pauses the members of a cluster under load and checks what its clients saw.
+    /// Kill and pause members under load, and check that the client history is linearizable.
     Kill(kill::Options),
-    /// Takes a cluster under load through growth, replacements, cuts, full quotas and shrinking, beside a real etcd.
+    /// Test a cluster under load through membership changes, restarts, partitions and a full quota.
     Lifecycle(lifecycle::Options),
-    /// Lets hostile clients at one member that others use, and shows what it costs them.
+    /// Start a member, send it abusive traffic, and measure the effect on well-behaved clients.
     Hostile(hostile::Options),
-    /// One attack of `hostile`, which starts it.
+    /// Run one attack. Used internally by `hostile`.
     #[command(hide = true)]
     HostileAttack(hostile::attacker::Options),
-    /// Replaces a running etcd cluster by Quorate, one member at a time under load, and back.
+    /// Migrate a cluster from etcd to Quorate and back, one member at a time, under load.
     Migrate(migrate::Options),
-    /// Makes every call as every kind of caller, with and without auth, on a new member of each of two servers.
+    /// Call every RPC as every kind of user, with auth on and off, and compare two servers.
     AuthMatrix(security::Options),
 }
 

@@ -47,31 +47,32 @@ const BEHIND_MAX: usize = 20;
 /// Which servers, and how greedy.
 #[derive(Args)]
 pub(crate) struct Options {
-    /// The server.
+    /// Server binary to measure.
     #[arg(long)]
     server: PathBuf,
-    /// A second server, which has the same clients: the measure.
+    /// Baseline server binary, such as etcd, to measure under the same load.
     #[arg(long)]
     beside: Option<PathBuf>,
-    /// Calls that the greedy client makes at once, as often as each of the others makes one.
+    /// Number of concurrent requests that the greedy client sends for each request of a normal
+    /// client.
     #[arg(long, default_value_t = 50)]
     times: usize,
-    /// Have the greedy client keep so many calls under way all the time instead, as fast as the server answers them.
+    /// Make the greedy client keep this many requests in flight at all times. Overrides --times.
     #[arg(long)]
     in_flight: Option<usize>,
-    /// Milliseconds with the greedy client, and each time without before.
+    /// Duration of each measurement, first without the greedy client and then with it.
     #[arg(long, default_value_t = 3_000)]
     milliseconds: u64,
-    /// Rounds of each kind of call on each server; medians count.
+    /// Number of rounds per request type and server. The median is reported.
     #[arg(long, default_value_t = 5)]
     rounds: usize,
-    /// The core of the servers.
+    /// CPU core to pin the servers to.
     #[arg(long, default_value_t = 0)]
     server_core: usize,
-    /// The core of all clients.
+    /// CPU core to pin the clients to.
     #[arg(long, default_value_t = 1)]
     client_core: usize,
-    /// More arguments for the servers.
+    /// Extra arguments for the servers.
     #[arg(last = true)]
     extra: Vec<String>,
 }
@@ -101,7 +102,7 @@ pub(crate) async fn run(options: &Options) -> Result<bool, String> {
     }
     stay_on(options.client_core)?;
     go_first();
-    println!("  greedy calls         server      p99 ms without/with     ratio   greedy calls/s");
+    println!("  greedy workload      server     p99 ms without/with       ratio  greedy req/s");
     for work in WORKS {
         let mut rounds: Vec<_> = servers.iter().map(|_| Vec::new()).collect();
         for _ in 0..options.rounds {
@@ -140,7 +141,7 @@ impl Server {
         let address = url.trim_start_matches("http://").to_owned();
         let soon = || Instant::now() + Duration::from_secs(60);
         let fill = async || drive(&address, Work::Fill, 1, KEYS, 64, soon()).map(drop);
-        until("the server takes keys", fill).await?;
+        until("waiting for the server to accept writes", fill).await?;
         Ok(Self {
             name: name.into_owned(),
             cluster,
@@ -226,7 +227,9 @@ fn call_now_and_then(address: &str, number: u64, end: Instant) -> io::Result<His
             }
         }
         if !is_answered {
-            return Err(io::Error::other("an ordinary call was refused"));
+            return Err(io::Error::other(
+                "the server rejected a request from a normal client",
+            ));
         }
         let took = began.elapsed().as_micros();
         seen.saturating_record(u64::try_from(took).expect("a short wait").max(1));

@@ -12,25 +12,25 @@ use super::{figures_of, process, raw};
 /// One kind of load on a server that runs already.
 #[derive(Args)]
 pub(crate) struct Options {
-    /// Its client address.
+    /// Client address of the server.
     #[arg(long, default_value = "127.0.0.1:2379")]
     address: String,
-    /// What to do.
+    /// Workload to run.
     #[arg(long, value_enum)]
     work: Kind,
-    /// Keys in the store; `fill` writes each once.
+    /// Number of keys in the store. `fill` writes each key once.
     #[arg(long, default_value_t = 1_000_000)]
     keys: u64,
-    /// Seconds of load; `fill` ends by itself.
+    /// Duration of the load. `fill` ignores this and runs until every key is written.
     #[arg(long, default_value_t = 4)]
     seconds: u64,
-    /// Requests that are open at a time, on all connections together.
+    /// Number of requests in flight, across all connections.
     #[arg(long, default_value_t = 256)]
     in_flight: u64,
-    /// Connections.
+    /// Number of connections.
     #[arg(long, default_value_t = 4)]
     connections: u64,
-    /// The server's process, for its CPU time and memory.
+    /// Process ID of the server, to also report its CPU time and memory.
     #[arg(long)]
     process: Option<u32>,
 }
@@ -41,7 +41,7 @@ enum Kind {
     Put,
     Get,
     SerializableGet,
-    /// Ranges of 100 keys.
+    /// Range reads of 100 keys.
     Range,
 }
 
@@ -85,12 +85,12 @@ pub(crate) fn run(options: &Options) -> Result<bool, String> {
     println!("{}: {:?}", work.name(), figures_of(&seen, duration, cpu));
     for quantile in [0.9, 0.999, 1.0] {
         let latency = seen.value_at_quantile(quantile) as f64 / 1000.0;
-        println!("    {:.1} % within {latency:.2} ms", quantile * 100.0);
+        println!("    p{:.1} latency: {latency:.2} ms", quantile * 100.0);
     }
     if let Some(process) = options.process {
         let (all, own) = process::resident_bytes(process);
         println!(
-            "    resident: {:.1} MB, of which {:.1} MB are not files",
+            "    resident memory: {:.1} MB ({:.1} MB without mapped files)",
             all as f64 / 1e6,
             own as f64 / 1e6
         );
@@ -130,7 +130,7 @@ pub(super) fn drive(
         let seen = seen.map_err(|error| error.to_string())?;
         if seen.refused > 0 {
             return Err(format!(
-                "refused {} of {} requests",
+                "the server rejected {} of {} requests",
                 seen.refused,
                 seen.answered + seen.refused
             ));

@@ -31,31 +31,31 @@ use work::Work;
 /// What to measure.
 #[derive(Args)]
 pub(crate) struct Options {
-    /// Quorate's server.
+    /// Path to the quorate binary.
     #[arg(long, default_value = "target/release/quorate")]
     ours: PathBuf,
-    /// etcd's server.
+    /// Path to the etcd binary.
     #[arg(long)]
     etcd: PathBuf,
-    /// Members of each cluster.
+    /// Number of members in each cluster.
     #[arg(long, default_value_t = 1)]
     members: usize,
-    /// Keys in the store for the reads, the memory and the restart.
+    /// Number of keys to load before measuring reads, memory and restart time.
     #[arg(long, default_value_t = 1_000_000)]
     keys: u64,
-    /// Length of one round.
+    /// Duration of one round.
     #[arg(long, default_value_t = 4)]
     seconds: u64,
-    /// Rounds of each measurement and server; the median counts.
+    /// Number of rounds per measurement and server. The median is reported.
     #[arg(long, default_value_t = 3)]
     rounds: usize,
-    /// Connections of the cheap client.
+    /// Number of connections that the low-overhead load generator opens.
     #[arg(long, default_value_t = 4)]
     connections: u64,
-    /// Where table, chart and raw figures go.
+    /// Directory for the results: a Markdown table, JSON and an SVG chart.
     #[arg(long, default_value = "target/bench")]
     output: PathBuf,
-    /// Where the servers keep their data: the file system that is measured.
+    /// Parent directory for the servers' data. Put it on the disk that you want to measure.
     #[arg(long)]
     directory: Option<PathBuf>,
 }
@@ -98,13 +98,13 @@ async fn measure_all(options: &Options, directory: &Path) -> Result<Vec<Row>, St
     let mut rows = Vec::new();
     let fill = [fill(options, &ours)?, fill(options, &etcd)?];
     rows.push(row(
-        format!("load of {} keys", options.keys),
+        format!("time to load {} keys", options.keys),
         "s",
         fill[0],
         fill[1],
         false,
     ));
-    rows.push(memory("resident memory after the load", &ours, &etcd));
+    rows.push(memory("resident memory after loading", &ours, &etcd));
     for work in [Work::LinearizableGet, Work::SerializableGet] {
         compare(options, &ours, &etcd, work, 256, &mut rows).await?;
     }
@@ -182,7 +182,7 @@ async fn wait_for_read(subject: &Subject) -> Result<f64, String> {
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
     Err(format!(
-        "{} does not answer within two minutes",
+        "{} did not respond within two minutes",
         subject.name
     ))
 }
@@ -234,7 +234,7 @@ async fn compare_ordinary(
     work: Work,
     rows: &mut Vec<Row>,
 ) -> Result<(), String> {
-    let what = format!("{}, 256 in flight, ordinary client", work.name());
+    let what = format!("{}, 256 in flight, tonic client", work.name());
     let in_plain_text = async |subject: &Subject, duration| {
         let url = &subject.cluster.client_urls()[0];
         ordinary::run(url, work, options.keys, 256, duration).await
@@ -269,7 +269,7 @@ async fn compare_tasks(
     }
     push_rows(what, &figures, rows);
     // Near one, the rate is all that this thread can ask for.
-    let what = format!("{what}: the client's thread");
+    let what = format!("{what}: client CPU");
     eprintln!("{}", Row::of_rounds(what, "cores", cores, false));
     Ok(())
 }
@@ -283,8 +283,8 @@ fn push_rows(what: &str, rounds: &[Vec<Figures>; 2], rows: &mut Vec<Row>) {
         rows.push(row);
     };
     push("", "1/s", |it| it.per_second, true);
-    push(": p50", "ms", |it| it.p50_ms, false);
-    push(": p99", "ms", |it| it.p99_ms, false);
+    push(": p50 latency", "ms", |it| it.p50_ms, false);
+    push(": p99 latency", "ms", |it| it.p99_ms, false);
     push(": server CPU", "us/op", |it| it.cpu_us, false);
 }
 
@@ -350,7 +350,7 @@ fn memory(what: &str, ours: &Subject, etcd: &Subject) -> Row {
             .first()
             .map_or((0, 0), |process| process::resident_bytes(*process));
         eprintln!(
-            "{what}: {} holds {} MB, of which {} MB are not files",
+            "{what}: {} uses {} MB ({} MB without mapped files)",
             subject.name,
             bytes.0 >> 20,
             bytes.1 >> 20

@@ -79,14 +79,14 @@ pub(super) fn store(output: &Path, name: &str, rows: &[Row]) -> Result<(), Strin
     let json = serde_json::to_string_pretty(rows).map_err(|error| error.to_string())?;
     std::fs::write(output.join(format!("{name}.json")), json).map_err(fail)?;
     chart(rows, &output.join(format!("{name}.svg")))?;
-    println!("table, figures and chart are in {}", output.display());
+    println!("Wrote the table, JSON and chart to {}", output.display());
     Ok(())
 }
 
 /// The table in Markdown.
 fn table(rows: &[Row]) -> String {
     let mut text = String::from(
-        "| what | unit | quorate | etcd | quorate / etcd | spread |\n|---|---|--:|--:|--:|--:|\n",
+        "| measurement | unit | quorate | etcd | quorate / etcd | ratio range |\n|---|---|--:|--:|--:|--:|\n",
     );
     for row in rows {
         let _ = writeln!(text, "{row}");
@@ -108,7 +108,7 @@ fn chart(rows: &[Row], file: &Path) -> Result<(), String> {
     let area = SVGBackend::new(file, (900, height)).into_drawing_area();
     let fail = |error: &dyn fmt::Display| format!("{}: {error}", file.display());
     area.fill(&WHITE).map_err(|error| fail(&error))?;
-    let title = "How many times better than etcd (right of the line is better)";
+    let title = "Improvement over etcd (log scale; right of the line is better)";
     area.draw(&Text::new(title, (20, 16), ("sans-serif", 17)))
         .map_err(|error| fail(&error))?;
     // One time better is at 480; each doubling is 70 wide.

@@ -25,10 +25,10 @@ use crate::cluster::free_ports;
 pub(crate) struct Options {
     #[command(flatten)]
     common: super::Options,
-    /// Quorate's tool for backups.
+    /// Path to the quorateutl binary.
     #[arg(long, default_value = "target/release/quorateutl")]
     ours_utl: PathBuf,
-    /// etcd's tool for backups.
+    /// Path to the etcdutl binary.
     #[arg(long)]
     etcd_utl: PathBuf,
 }
@@ -119,7 +119,7 @@ async fn measure_all(options: &Options, directory: &Path) -> Result<Vec<Row>, St
         }
     }
     push(
-        "new member to its first read",
+        "new member, start to first read",
         "new member",
         &joins,
         &mut rows,
@@ -159,9 +159,11 @@ fn push(what: &str, whose: &str, costs: &[Vec<Cost>; 2], rows: &mut Vec<Row>) {
         rows.push(row(what, unit, ours, etcd, false));
     };
     add(what.to_owned(), "s", |cost| cost.seconds);
-    add(format!("{what}: {whose}'s memory at most"), "MB", |cost| {
-        cost.megabytes
-    });
+    add(
+        format!("{what}: peak memory of the {whose}"),
+        "MB",
+        |cost| cost.megabytes,
+    );
 }
 
 /// What goes on beside puts, again and again.
@@ -175,8 +177,8 @@ enum Beside {
 
 const BESIDE: [(Beside, &str); 3] = [
     (Beside::Nothing, ""),
-    (Beside::Checkpoints, " while checkpoints are written"),
-    (Beside::Backups, " while backups are taken"),
+    (Beside::Checkpoints, " during checkpoints"),
+    (Beside::Backups, " during backups"),
 ];
 
 /// Puts by themselves and beside other work, in rounds that alternate: the disk is not the same from one minute to the
@@ -297,7 +299,7 @@ fn restore(side: &Side<'_>) -> Result<Cost, String> {
 
 /// A member joins with an empty disk, until it answers a read with what was there before; then it is removed.
 async fn join(side: &mut Side<'_>, number: usize) -> Result<Cost, String> {
-    let fail = |error: &dyn std::fmt::Display| format!("a new member: {error}");
+    let fail = |error: &dyn std::fmt::Display| format!("cannot add a member: {error}");
     let url = side.subject.cluster.client_urls()[0].clone();
     put_probe(&url).await?;
     let peer_url = format!("http://127.0.0.1:{}", free_ports(1)?[0]);
@@ -328,7 +330,9 @@ async fn join(side: &mut Side<'_>, number: usize) -> Result<Cost, String> {
             break;
         }
         if began.elapsed() > PATIENCE || cluster.died().is_some() {
-            return Err(fail(&"it never had what was there before"));
+            return Err(fail(
+                &"the new member exited or timed out before it caught up",
+            ));
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }

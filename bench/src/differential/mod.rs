@@ -18,22 +18,22 @@ use watches::{SENTINEL_KEY, Told};
 /// What to compare.
 #[derive(Args)]
 pub(crate) struct Options {
-    /// The client endpoint of an empty Quorate member.
+    /// Client endpoint of an empty Quorate member.
     #[arg(long, default_value = "127.0.0.1:2379")]
     ours: String,
-    /// The client endpoint of an empty etcd member.
+    /// Client endpoint of an empty etcd member.
     #[arg(long, default_value = "127.0.0.1:12379")]
     etcd: String,
-    /// How many operations.
+    /// Number of operations to send.
     #[arg(long, default_value_t = 200_000)]
     operations: u64,
-    /// The seed of the operations.
+    /// Seed for generating the operations.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Watches are compared each time after this many operations.
+    /// Number of operations between comparisons of watch events.
     #[arg(long, default_value_t = 250)]
     round: u64,
-    /// Give up after this many differences.
+    /// Stop after this many differences.
     #[arg(long, default_value_t = 10)]
     differences_max: usize,
 }
@@ -223,7 +223,7 @@ impl Run {
             (self.ours.watches.take(), self.etcd.watches.take());
         if ours_refused != etcd_refused {
             self.difference(format!(
-                "refused watches by {number}:\n  ours: {ours_refused:?}\n  etcd: {etcd_refused:?}"
+                "rejected watches up to operation {number}:\n  ours: {ours_refused:?}\n  etcd: {etcd_refused:?}"
             ));
         }
         for (id, expected) in &etcd {
@@ -241,7 +241,8 @@ impl Run {
                 let (ours, etcd) = (shown(&told.get(at)), shown(&expected.get(at)));
                 let lengths = format!("{} and {}", told.len(), expected.len());
                 self.difference(format!(
-                    "watch {id} by operation {number}, message {at} of {lengths}:\n  ours: {ours}\n  etcd: {etcd}"
+                    "watch {id} up to operation {number} differs at message {at} (message counts: \
+                     {lengths}):\n  ours: {ours}\n  etcd: {etcd}"
                 ));
             }
         }
@@ -252,7 +253,7 @@ impl Run {
             .collect::<Vec<_>>()
         {
             self.difference(format!(
-                "watch {id} by operation {number}: only ours was told {:?}",
+                "watch {id} up to operation {number}: only Quorate sent {:?}",
                 ours[&id].first()
             ));
         }
@@ -293,18 +294,18 @@ impl Run {
             self.known.revision, self.events
         );
         println!(
-            "{} bytes of ranges and transactions compared",
+            "{} bytes of range and transaction responses compared",
             self.answer_bytes
         );
         for (name, count) in &self.counts {
             println!("  {name:<20} {count:>8}");
         }
-        println!("refused by etcd:");
+        println!("rejected by etcd:");
         for (text, count) in &self.refusals {
             println!("  {count:>8}  {text}");
         }
         println!(
-            "{} watchers that a compaction overtook in etcd only",
+            "{} watches canceled by a compaction on etcd only",
             self.overtaken_count
         );
         println!("{} differences", self.differences.len());

@@ -241,7 +241,7 @@ impl Record {
         let may_continue = self.fragments.get(&id).copied().unwrap_or(false);
         if *first < previous || (*first == previous && !may_continue) || !revisions.is_sorted() {
             self.broken.push(format!(
-                "watch {id}: revisions {first}..{last} after {previous}"
+                "watch {id}: events out of order: revisions {first}..{last} arrived after revision {previous}"
             ));
         }
     }

@@ -29,7 +29,7 @@ impl fmt::Display for Outcome {
         match self {
             Self::Answered(told) => write!(f, "{told}"),
             Self::Refused(code, message) => write!(f, "{code:?}: {message}"),
-            Self::Ended(words) => write!(f, "has ended: {words}"),
+            Self::Ended(words) => write!(f, "exited: {words}"),
         }
     }
 }
@@ -44,7 +44,7 @@ struct Accepted {
 /// All of them.
 const ACCEPTED: [Accepted; 6] = [
     Accepted {
-        reason: "what cannot be read is refused by both, in the words of the library that reads it",
+        reason: "both reject a malformed message, but their protobuf libraries word the error differently",
         is: |_, _, etcd, ours| {
             let is_unread =
                 |outcome: &Outcome| matches!(outcome, Outcome::Refused(Code::Internal, _));
@@ -52,26 +52,27 @@ const ACCEPTED: [Accepted; 6] = [
         },
     },
     Accepted {
-        reason: "etcd takes a put after a deletion without an end, which may end its members; Quorate refuses it",
+        reason: "etcd accepts a put after an open-ended delete in one transaction, which can crash its members; \
+             Quorate rejects it",
         is: |call, method, etcd, ours| {
             let is_cause = call.method == "KV/Txn" && holds(call, method, &is_deletion_without_end);
             is_cause && (ends(etcd, "panic") || refused(ours, "duplicate key"))
         },
     },
     Accepted {
-        reason: "etcd's members end by a name that is longer than their database takes; Quorate refuses it",
+        reason: "etcd crashes on a user or role name that is too long for its database; Quorate rejects it",
         is: |call, method, etcd, _| {
             call.service() == "Auth" && holds(call, method, &is_long_name) && ends(etcd, "")
         },
     },
     Accepted {
-        reason: "etcd's members end by peer URLs of an update that they cannot read; Quorate refuses them",
+        reason: "etcd crashes on a member update with peer URLs that it cannot parse; Quorate rejects it",
         is: |call, _, etcd, _| {
             call.method == "Cluster/MemberUpdate" && ends(etcd, "failed NewURLs")
         },
     },
     Accepted {
-        reason: "etcd takes a peer URL with a port above 65535, where nobody is reached; Quorate refuses it",
+        reason: "etcd accepts a peer URL with a port above 65535; Quorate rejects it",
         is: |call, method, _, ours| {
             let is_cause = holds(call, method, &|_, fields| {
                 has(fields, 1, &|url| url.ends_with(b":65536"))
@@ -81,8 +82,8 @@ const ACCEPTED: [Accepted; 6] = [
         },
     },
     Accepted {
-        reason: "etcd cuts a range that names what to sort by, but no order, before it sorts it, and miscounts it as a stream; \
-                 Quorate cuts it afterwards",
+        reason: "for a range with a sort target but no sort order, etcd applies the limit before sorting and \
+             miscounts a streamed range; Quorate sorts first",
         is: |call, method, etcd, ours| {
             let is_answered = |outcome: &Outcome| matches!(outcome, Outcome::Answered(_));
             is_answered(etcd) && is_answered(ours) && holds(call, method, &is_without_order)

@@ -49,22 +49,25 @@ impl Call {
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         let (method, rest) = text
             .split_once('=')
-            .ok_or_else(|| format!("{text}: no `=`"))?;
+            .ok_or_else(|| format!("invalid call {text}: expected METHOD=HEX"))?;
         let (digits, to) = rest.split_once('@').unwrap_or((rest, "0"));
         let (to, by) = to
             .split_once('/')
             .map_or((to, None), |(to, by)| (to, Some(by)));
-        let to = to.parse().map_err(|_| format!("{text}: no member"))?;
+        let to = to
+            .parse()
+            .map_err(|_| format!("invalid call {text}: expected a member number after `@`"))?;
         let by = by.map(str::parse).transpose();
         let pairs = digits.as_bytes().chunks(2).map(|pair| {
             let pair = std::str::from_utf8(pair).unwrap_or_default();
-            u8::from_str_radix(pair, 16).map_err(|_| format!("{text}: no hexadecimal digits"))
+            u8::from_str_radix(pair, 16)
+                .map_err(|_| format!("invalid call {text}: the message is not hexadecimal"))
         });
         Ok(Self {
             method: method.to_owned(),
             message: pairs.collect::<Result<Vec<_>, _>>()?.into(),
             to,
-            by: by.map_err(|_| format!("{text}: no user"))?,
+            by: by.map_err(|_| format!("invalid call {text}: expected a user number after `/`"))?,
         })
     }
 }

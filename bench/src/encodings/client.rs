@@ -51,7 +51,7 @@ impl Client {
         let late = |_| {
             Err(Status::new(
                 Code::Unavailable,
-                format!("no answer in {ANSWER:?}"),
+                format!("no response within {ANSWER:?}"),
             ))
         };
         called.await.unwrap_or_else(late)

@@ -106,8 +106,11 @@ impl<'a> Mixed<'a> {
         }
         Ok(Some(Difference {
             calls: index + 1,
-            what: format!("{} ({name}) has ended by itself", place + 1),
-            told: [end.to_string(), "the others have not".to_owned()],
+            what: format!("member {} ({name}) exited unexpectedly", place + 1),
+            told: [
+                end.to_string(),
+                "the other members are still running".to_owned(),
+            ],
         }))
     }
 }
@@ -164,7 +167,7 @@ impl Running {
         match tokio::time::timeout(AGREEMENT, agreed).await {
             Ok(Ok(())) => Ok(None),
             _ if last.is_some() => Ok(last),
-            _ => Err("a member does not answer".to_owned()),
+            _ => Err("a member is not responding".to_owned()),
         }
     }
 }
@@ -184,7 +187,7 @@ impl Stage for Mixed<'_> {
                 *self.tally.refusals.entry(message).or_default() += 1;
             }
             if is_unanswered(&answer) {
-                let ended = until("an end", async || {
+                let ended = until("waiting for a member to exit", async || {
                     running.fleet.ended().ok_or_else(String::new)
                 });
                 let _ = tokio::time::timeout(Duration::from_secs(2), ended).await;
@@ -211,7 +214,7 @@ impl Stage for Mixed<'_> {
         }
         Ok(differ.map(|told| Difference {
             calls: calls.len(),
-            what: "the members do not hold the same".to_owned(),
+            what: "the members' data differs".to_owned(),
             told,
         }))
     }
@@ -232,7 +235,7 @@ impl Stage for Mixed<'_> {
             if let Some(told) = running.agree(self.methods).await? {
                 return Ok(Some(Difference {
                     calls: 0,
-                    what: format!("{name} holds something else after its restart"),
+                    what: format!("{name} has different data after a restart"),
                     told,
                 }));
             }

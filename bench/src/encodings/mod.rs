@@ -41,30 +41,30 @@ const GUARDED: u32 = 4;
 /// What is asked, and which member.
 #[derive(Args)]
 pub(crate) struct Options {
-    /// etcd's binary.
+    /// Path to the etcd binary.
     #[arg(long)]
     etcd: PathBuf,
-    /// Quorate's binary.
+    /// Path to the quorate binary.
     #[arg(long)]
     server: PathBuf,
-    /// Send each request to one of so many members of one cluster, etcd and Quorate in turn. By default each goes to an
-    /// etcd and a Quorate member that stand alone.
+    /// Test one mixed cluster of this many members, alternating etcd and Quorate. By default, each
+    /// request goes to a single-member etcd and a single-member Quorate.
     #[arg(long, value_parser = clap::value_parser!(u8).range(2..=9))]
     members: Option<u8>,
-    /// How many requests.
+    /// Number of requests to send.
     #[arg(long, default_value_t = 100_000)]
     requests: u64,
-    /// The seed of the requests.
+    /// Seed for generating the requests.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// What the servers hold is compared and emptied each time after this many requests.
+    /// Number of requests per round. After each round, the servers' data is compared and cleared.
     #[arg(long, default_value_t = 250)]
     round: u64,
-    /// Give up after this many differences.
+    /// Stop after this many differences.
     #[arg(long, default_value_t = 10)]
     differences_max: usize,
-    /// Only these requests, as a difference is printed: the method, `=`, the message in hexadecimal digits, and perhaps `@`
-    /// and the member that gets it, `/` and the user that asks.
+    /// Replay only these requests, in the format that a difference report prints:
+    /// METHOD=HEX[@MEMBER[/USER]].
     #[arg(long, num_args = 1..)]
     calls: Vec<String>,
 }
@@ -171,7 +171,10 @@ async fn run_on(
             let count = differences.entry(difference.kind()).or_default();
             *count += 1;
             if *count == 1 {
-                eprintln!("a difference after {made} requests: {}", difference.kind());
+                eprintln!(
+                    "found a difference after {made} requests: {}",
+                    difference.kind()
+                );
                 let calls = calls[..difference.calls].to_vec();
                 let (calls, difference) = shrink::shrink(stage, methods, calls, difference).await;
                 print!("{}", report(options, methods, &calls, &difference));
@@ -199,11 +202,14 @@ async fn run_on(
     for (message, count) in &stage.tally().refusals {
         println!("  {count:>8}  {message}");
     }
-    println!("accepted differences:");
+    println!("known differences:");
     for (reason, count) in &stage.tally().accepted {
         println!("  {count:>8}  {reason}");
     }
-    println!("other differences: {}", differences.values().sum::<u64>());
+    println!(
+        "unexpected differences: {}",
+        differences.values().sum::<u64>()
+    );
     for (kind, count) in &differences {
         println!("  {count:>8}  {kind}");
     }

@@ -92,7 +92,7 @@ impl<'a> Pair<'a> {
         let found = state::first_difference(&etcd, &ours);
         Ok(found.map(|(etcd, ours)| Difference {
             calls: calls.len(),
-            what: "afterwards they hold something else".to_owned(),
+            what: "the servers' data differs after the round".to_owned(),
             told: [etcd.to_owned(), ours.to_owned()],
         }))
     }
@@ -200,7 +200,7 @@ impl Side {
         let answer = self.client.call_by(call.by, &call.method, message).await;
         if is_unanswered(&answer) {
             // A process that ends closes its connections first.
-            let ended = until("an end", async || {
+            let ended = until("waiting for a member to exit", async || {
                 self.fleet.ended().ok_or_else(String::new)
             });
             let ended = tokio::time::timeout(Duration::from_secs(2), ended).await;

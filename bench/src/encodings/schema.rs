@@ -50,7 +50,7 @@ pub(super) fn quoted(bytes: &[u8]) -> String {
 pub(super) fn shown(bytes: &[u8], descriptor: &MessageDescriptor) -> String {
     match parse(bytes, Some(descriptor)) {
         Some(fields) => format!("{{{}}}", shown_fields(&fields, Some(descriptor))),
-        None => format!("no message: {}", quoted(bytes)),
+        None => format!("malformed message: {}", quoted(bytes)),
     }
 }
 
@@ -89,7 +89,7 @@ fn shown_fields(fields: &[Field], descriptor: Option<&MessageDescriptor>) -> Str
 /// a lease's time, and the order of what has none.
 pub(super) fn comparable(bytes: &[u8], descriptor: &MessageDescriptor) -> String {
     let Some(fields) = parse(bytes, Some(descriptor)) else {
-        return format!("no message: {}", quoted(bytes));
+        return format!("malformed message: {}", quoted(bytes));
     };
     comparable_fields(&fields, descriptor)
 }

@@ -35,7 +35,7 @@ async fn ask<R: Message + Default>(
     let messages = answer.map_err(|status| format!("{method}: {}", status.message()))?;
     let message = messages
         .first()
-        .ok_or_else(|| format!("{method}: no answer"))?;
+        .ok_or_else(|| format!("{method}: no response"))?;
     R::decode(message.clone()).map_err(|error| format!("{method}: {error}"))
 }
 
@@ -82,7 +82,7 @@ async fn log_in(client: &mut Client, user: &str) -> Result<MetadataValue<Ascii>,
     answer
         .token
         .parse()
-        .map_err(|_| format!("{user}: an odd token"))
+        .map_err(|_| format!("the auth token of user {user} is not a valid header value"))
 }
 
 /// Logs root in once more, since calls may have ended every login. `false` if authentication is off.

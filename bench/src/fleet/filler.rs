@@ -26,7 +26,7 @@ pub(crate) async fn fill_until(
             return Ok(true);
         }
         let urls = fleet.urls();
-        let revision = until("a large value is written", async || {
+        let revision = until("writing a large value", async || {
             // Any member may do it; the first is not busier than the others.
             api::put(&urls[written % urls.len()], KEY, &value).await
         })
@@ -45,7 +45,7 @@ pub(crate) async fn fill_until(
 pub(crate) async fn fill_quota(fleet: &Fleet) -> Result<(), String> {
     let value = vec![b'f'; VALUE_BYTES];
     let urls = fleet.urls();
-    until_enough("the quota is reached", async || {
+    until_enough("filling the quota", async || {
         match api::put(&urls[0], KEY, &value).await {
             Err(error) if error.ends_with("database space exceeded") => Ok(true),
             // Whatever else goes wrong: the next one is tried.
@@ -67,5 +67,7 @@ async fn until_enough(
             return Ok(());
         }
     }
-    Err(format!("{what}: not after {VALUES_MAX} large values"))
+    Err(format!(
+        "{what}: gave up after writing {VALUES_MAX} large values"
+    ))
 }

@@ -83,7 +83,9 @@ impl Fleet {
         for place in 0..size {
             let member = &mut self.members[place];
             let found = listed.iter().find(|one| one.name == member.name);
-            member.id = found.ok_or("a member is not listed")?.id;
+            member.id = found
+                .ok_or("an initial member is missing from the member list")?
+                .id;
             self.admit(place)?;
         }
         Ok(())
@@ -125,7 +127,7 @@ impl Fleet {
         // The last member cannot remove itself: one must be left.
         api::remove(&self.urls(), member.id).await?;
         if member.process.id().is_some() {
-            until("a removed member stops by itself", async || {
+            until("waiting for a removed member to exit", async || {
                 let ended = member.process.ended();
                 ended.map(|_| ()).ok_or_else(|| name.to_string())
             })
@@ -141,7 +143,7 @@ impl Fleet {
         self.leave(place, true);
         let process = &mut self.members[place].process;
         process.signal("-TERM");
-        until("a member stops", async || {
+        until("waiting for a member to exit", async || {
             let ended = process.ended();
             ended.map(|_| ()).ok_or_else(|| name.to_string())
         })
@@ -212,7 +214,10 @@ impl Fleet {
     pub(crate) async fn leader(&self) -> Result<String, String> {
         let id = api::leader(&self.urls()).await?;
         let found = self.members.iter().find(|member| member.id == id);
-        Ok(found.ok_or("a stranger leads")?.name.clone())
+        Ok(found
+            .ok_or("the leader is not a known member")?
+            .name
+            .clone())
     }
 
     /// Hands the leadership to a member.
@@ -243,7 +248,7 @@ impl Fleet {
 
     async fn wait_until_served(&mut self, place: usize) -> Result<(), String> {
         let member = &mut self.members[place];
-        let what = format!("{} serves", member.name);
+        let what = format!("waiting for {} to serve requests", member.name);
         let mut end = None;
         let served = until(&what, async || {
             if let Some(status) = member.process.ended() {
@@ -253,7 +258,7 @@ impl Fleet {
             api::read(&member.client_url).await.map(|_| ())
         })
         .await;
-        let ended = end.map(|status| format!("{} has ended by itself ({status})", member.name));
+        let ended = end.map(|status| format!("{} exited unexpectedly ({status})", member.name));
         served
             .and_then(|()| ended.map_or(Ok(()), Err))
             .map_err(|error| format!("{error}\n{}", member.process.last_lines()))
@@ -264,7 +269,7 @@ impl Fleet {
         for member in &mut self.members {
             if member.process.ended().is_some() {
                 let lines = member.process.last_lines();
-                return Err(format!("{} has ended by itself:\n{lines}", member.name));
+                return Err(format!("{} exited unexpectedly:\n{lines}", member.name));
             }
         }
         Ok(())
@@ -367,7 +372,7 @@ impl Member {
         let names = std::fs::read_dir(&directory)
             .map_err(|error| format!("{}: {error}", directory.display()))?;
         let names = names.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
-        first_index(names).ok_or_else(|| format!("{}: no log files", directory.display()))
+        first_index(names).ok_or_else(|| format!("{}: no WAL files", directory.display()))
     }
 
     fn pair(&self) -> String {

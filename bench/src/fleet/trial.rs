@@ -19,20 +19,20 @@ use quorate_sim_real::server::Server;
 /// The load of a trial, and where its traces go.
 #[derive(Args, Clone)]
 pub(crate) struct Load {
-    /// Where the members keep their data; must not exist. A temporary directory by default.
+    /// Directory for the members' data. It must not exist yet. Defaults to a temporary directory.
     #[arg(long)]
     directory: Option<PathBuf>,
-    /// How many clients each member has.
+    /// Number of clients per member.
     #[arg(long, default_value_t = 2)]
     clients: usize,
-    /// How long a client rests after each operation, in milliseconds.
+    /// Time that a client waits after each operation, in milliseconds.
     #[arg(long, default_value_t = 10)]
     rest: u64,
-    /// The seed of the load.
+    /// Seed for the workload.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Write what the clients saw into this file, one operation a line, as `quorate-sim judge` reads it. The
-    /// server's name is added to the file's.
+    /// Write the client history to this file, one operation per line, for `quorate-sim judge`. The
+    /// server's name is added to the file name.
     #[arg(long)]
     history: Option<PathBuf>,
 }
@@ -91,8 +91,8 @@ impl Trial {
             server.name, load.clients
         );
         println!(
-            "  {:<44} {:>9} {:>15}   HashKV of all",
-            "step", "time", "without a write"
+            "  {:<44} {:>9} {:>15}   HashKV",
+            "step", "time", "write downtime"
         );
         Ok(trial)
     }
@@ -140,9 +140,9 @@ impl Trial {
         let pulse = &self.fleet.crew.shared.pulse;
         let beats = || pulse.lock().expect("no panic").beats();
         let before = beats();
-        until("clients write", async || {
+        until("waiting for a client write to succeed", async || {
             if beats() == before {
-                return Err("nothing is written".to_string());
+                return Err("no write has succeeded".to_string());
             }
             Ok(())
         })
@@ -168,10 +168,10 @@ impl Trial {
         let longest = self.rows.iter().max_by_key(|row| row.unavailable);
         if let Some(row) = longest {
             let ms = row.unavailable.as_secs_f64() * 1000.0;
-            println!("  longest time without a write: {ms:.0} ms ({})", row.step);
+            println!("  longest write downtime: {ms:.0} ms ({})", row.step);
         }
         println!(
-            "  requests without an answer: {} refused, {} of unknown outcome",
+            "  failed requests: {} rejected, {} with an unknown outcome",
             shared.failed.load(Ordering::Relaxed),
             shared.unknown.load(Ordering::Relaxed)
         );
@@ -201,7 +201,7 @@ impl Trial {
 pub(crate) fn table(ours: &[Row], theirs: &[Row], names: [&str; 2]) -> String {
     let mut text = format!(
         "  {:<44} {:>14} {:>14} {:>7}\n",
-        "longest time without a write", names[0], names[1], "ratio"
+        "longest write downtime", names[0], names[1], "ratio"
     );
     for row in ours {
         let Some(other) = theirs.iter().find(|other| other.step == row.step) else {

@@ -18,14 +18,14 @@ use crate::cores::stay_on;
 /// Which attack on which server.
 #[derive(Args)]
 pub(crate) struct Options {
-    /// Its whole name.
+    /// Full name of the attack.
     #[arg(long)]
     name: String,
     #[arg(long)]
     server: SocketAddr,
     #[arg(long)]
     milliseconds: u64,
-    /// The core to stay on.
+    /// CPU core to pin the process to.
     #[arg(long)]
     core: usize,
 }
@@ -36,7 +36,7 @@ pub(crate) async fn run(options: &Options) -> Result<bool, String> {
     let attack = attacks::all()
         .into_iter()
         .find(|attack| attack.name == options.name)
-        .ok_or_else(|| format!("there is no attack {:?}", options.name))?;
+        .ok_or_else(|| format!("unknown attack {:?}", options.name))?;
     let time = Duration::from_millis(options.milliseconds);
     println!();
     let waited = std::io::stdin().read_line(&mut String::new());
@@ -84,7 +84,7 @@ impl Attackers {
         match numbers.as_deref() {
             Some(&[made, closed]) => Ok(Tally { made, closed }),
             _ => Err(format!(
-                "{}: the attackers end with {}",
+                "{}: the attacker process exited without a result ({})",
                 self.attack.name, output.status
             )),
         }
@@ -92,5 +92,5 @@ impl Attackers {
 }
 
 fn fail(error: std::io::Error) -> String {
-    format!("the attackers' process: {error}")
+    format!("cannot run the attacker process: {error}")
 }

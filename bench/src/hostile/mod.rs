@@ -37,32 +37,32 @@ use victims::Victims;
 /// What is attacked, and for how long.
 #[derive(Args)]
 pub(crate) struct Options {
-    /// The server to attack; it takes etcd's flags.
+    /// Server binary to start and attack. It must accept etcd's flags.
     #[arg(long)]
     server: PathBuf,
-    /// A second server, which suffers the same: the measure.
+    /// Baseline server binary, such as etcd, to put through the same attacks.
     #[arg(long)]
     beside: Option<PathBuf>,
-    /// Milliseconds that each attack lasts, and each time of rest before.
+    /// Duration of each attack, and of the quiet period before it.
     #[arg(long, default_value_t = 2_000)]
     milliseconds: u64,
-    /// How often each attack is made on each server; medians count.
+    /// Number of rounds per attack and server. The median is reported.
     #[arg(long, default_value_t = 3)]
     rounds: usize,
-    /// Only attacks whose name contains this.
+    /// Run only the attacks whose name contains this text.
     #[arg(long, default_value = "")]
     only: String,
-    /// Calls that each of the four well-behaved clients has under way all the time, so that the server is busy at rest,
-    /// too; with 0 each calls a hundred times a second.
+    /// Number of requests that each of the four well-behaved clients keeps in flight, so that the
+    /// server is also busy between attacks. With 0, each client sends 100 requests per second.
     #[arg(long, default_value_t = 0)]
     in_flight: usize,
-    /// The core of the servers and the well-behaved clients.
+    /// CPU core to pin the servers and the well-behaved clients to.
     #[arg(long, default_value_t = 0)]
     server_core: usize,
-    /// The core of the attackers.
+    /// CPU core to pin the attackers to.
     #[arg(long, default_value_t = 1)]
     attacker_core: usize,
-    /// More arguments for the servers.
+    /// Extra arguments for the servers.
     #[arg(last = true)]
     extra: Vec<String>,
 }
@@ -150,9 +150,14 @@ impl Target {
         cluster.start(0)?;
         let url = cluster.client_urls().remove(0);
         let address = url.trim_start_matches("http://");
-        let address = address.parse().map_err(|_| format!("{url}: no address"))?;
+        let address = address
+            .parse()
+            .map_err(|_| format!("{url} is not a socket address"))?;
         let victims = Victims::new(&url, options.in_flight)?;
-        until("the server serves", async || victims.ask().await).await?;
+        until("waiting for the server to serve requests", async || {
+            victims.ask().await
+        })
+        .await?;
         victims.fill().await?;
         Ok(Self {
             name: name.into_owned(),
@@ -165,7 +170,9 @@ impl Target {
     }
 
     async fn wait_until_it_serves(&self, attack: Attack) -> Result<(), String> {
-        let serves = until("the server serves", async || self.victims.ask().await);
+        let serves = until("waiting for the server to serve requests", async || {
+            self.victims.ask().await
+        });
         serves
             .await
             .map_err(|error| format!("{}: {error}", attack.name))
@@ -191,7 +198,7 @@ impl Target {
         let tally = tally?;
         self.wait_until_it_serves(attack).await?;
         if let Some((_, log)) = self.cluster.died() {
-            return Err(format!("{}: the server has ended:\n{log}", attack.name));
+            return Err(format!("{}: the server exited:\n{log}", attack.name));
         }
         Ok(Round {
             tally,

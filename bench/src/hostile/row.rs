@@ -30,7 +30,7 @@ pub(super) struct Row {
 
 impl Row {
     pub(super) const TITLE: &str = "  server   attack                                connections   closed   \
-                                    p99 ms rest/attack  ratio   failed/calls   MB before/most/after";
+                                    p99 ms idle/attack  ratio   failed/total   MB before/peak/after";
 
     pub(super) fn new(attack: &'static str, rounds: &[Round]) -> Self {
         let mut tally = Tally::default();
@@ -98,7 +98,8 @@ impl fmt::Display for Summary {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             out,
-            "{}: p99 over {SLOWER_MAX} times that at rest in {} of {} attacks, {:.1} times at most; at rest {:.1} ms",
+            "{}: p99 latency rose more than {SLOWER_MAX}x in {} of {} attacks (worst: {:.1}x); p99 without an \
+             attack: {:.1} ms",
             self.server, self.over, self.attacks, self.slowest, self.rest_ms
         )
     }

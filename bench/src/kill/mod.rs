@@ -19,28 +19,28 @@ use quorate_sim_real::patience::until_by_attempts;
 /// What to kill, and how often.
 #[derive(Args)]
 pub(crate) struct Options {
-    /// The server to test; it takes etcd's flags.
+    /// Server binary to test. It must accept etcd's flags.
     #[arg(long)]
     binary: PathBuf,
-    /// Where the members keep their data; must not exist. A temporary directory by default.
+    /// Directory for the members' data. It must not exist yet. Defaults to a temporary directory.
     #[arg(long)]
     directory: Option<PathBuf>,
-    /// How many members.
+    /// Number of members.
     #[arg(long, default_value_t = 3)]
     members: usize,
-    /// How many faults.
+    /// Number of faults to inject.
     #[arg(long, default_value_t = 50)]
     faults: usize,
-    /// How many clients.
+    /// Number of clients.
     #[arg(long, default_value_t = 12)]
     clients: usize,
-    /// The seed of the faults and of the load.
+    /// Seed for the faults and the workload.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Write what the clients saw into this file, one operation a line, as `quorate-sim judge` reads it.
+    /// Write the client history to this file, one operation per line, for `quorate-sim judge`.
     #[arg(long)]
     history: Option<PathBuf>,
-    /// More arguments for every member.
+    /// Extra arguments for every member.
     #[arg(last = true)]
     extra: Vec<String>,
 }
@@ -140,16 +140,16 @@ async fn hurt(cluster: &mut Cluster, options: &Options) -> Result<(), String> {
         wait_until_served(&cluster.client_urls()).await?;
         longest = longest.max(began.elapsed());
         eprintln!(
-            "fault {fault}: {name}, served again after {:.1?}",
+            "fault {fault}: {name}; recovered in {:.1?}",
             began.elapsed()
         );
         if let Some((number, log)) = cluster.died() {
             return Err(format!(
-                "member {number} ended by itself after fault {fault}:\n{log}"
+                "member {number} exited unexpectedly after fault {fault}:\n{log}"
             ));
         }
     }
-    eprintln!("longest time until all members served again: {longest:.1?}");
+    eprintln!("longest recovery of all members: {longest:.1?}");
     Ok(())
 }
 
@@ -158,7 +158,7 @@ async fn wait_until_served(urls: &[String]) -> Result<(), String> {
     for url in urls {
         let mut client = recorded::connect(url)?;
         until_by_attempts(
-            &format!("{url} serves"),
+            &format!("waiting for {url} to serve requests"),
             Duration::from_secs(2),
             async || {
                 let get = pb::RangeRequest {

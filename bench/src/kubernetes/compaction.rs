@@ -28,17 +28,17 @@ impl Bench for Compaction {
     const NAME: &'static str = "compaction";
     const FIGURES: &'static [Figure] = &[
         Figure {
-            what: "loss of writes while a compaction runs",
+            what: "drop in write throughput during compaction",
             unit: "%",
             target: Target::AtMost(10.0),
         },
         Figure {
-            what: "longest write meanwhile",
+            what: "max write latency during compaction",
             unit: "ms",
             target: Target::None,
         },
         Figure {
-            what: "writes before it",
+            what: "write throughput before compaction",
             unit: "1/s",
             target: Target::None,
         },
@@ -100,7 +100,7 @@ fn compact_later(server: &Server, sent: &AtomicUsize) -> Result<[Instant; 2], St
     let since = Instant::now();
     while sent.load(Ordering::Relaxed) < VERSIONS {
         if since.elapsed() > PATIENCE {
-            return Err(server.fail(&format!("{VERSIONS} writes take more than a minute")));
+            return Err(server.fail(&format!("{VERSIONS} writes did not finish within a minute")));
         }
         std::thread::sleep(Duration::from_millis(5));
     }

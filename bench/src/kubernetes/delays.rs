@@ -26,13 +26,13 @@ pub(super) fn from_commit_to_last(
         {
             let (written, seen) = at;
             return Err(format!(
-                "watcher {number} saw revision {seen} when {written} was next"
+                "watcher {number} received revision {seen}, expected {written}"
             ));
         }
         if arrivals.len() != commits.len() {
             let (written, seen) = (commits.len(), arrivals.len());
             return Err(format!(
-                "watcher {number} saw {seen} events of {written} writes"
+                "watcher {number} received {seen} events for {written} writes"
             ));
         }
     }
@@ -72,10 +72,13 @@ mod tests {
         let lost = error(&[first.clone(), second[1..].to_vec()]);
         assert_eq!(
             lost.as_deref(),
-            Some("watcher 1 saw revision 5 when 4 was next")
+            Some("watcher 1 received revision 5, expected 4")
         );
         let late = error(&[first[..1].to_vec()]);
-        assert_eq!(late.as_deref(), Some("watcher 0 saw 1 events of 2 writes"));
+        assert_eq!(
+            late.as_deref(),
+            Some("watcher 0 received 1 events for 2 writes")
+        );
         let twice = error(&[vec![first[0], first[0], first[1]]]);
         assert!(twice.is_some(), "no event may come twice");
     }

@@ -25,7 +25,7 @@ pub(super) struct FanOut {
 impl Bench for FanOut {
     const NAME: &'static str = "fan-out";
     const FIGURES: &'static [Figure] = &[Figure {
-        what: "p99 from a commit to the last watcher",
+        what: "p99 latency from commit to the last watcher",
         unit: "ms",
         target: Target::AtMost(5.0),
     }];

@@ -26,17 +26,17 @@ impl Bench for Heartbeats {
     const NAME: &'static str = "heartbeats";
     const FIGURES: &'static [Figure] = &[
         Figure {
-            what: "p99 of 500 writes/s",
+            what: "p99 latency at 500 writes/s",
             unit: "ms",
             target: Target::AtMostOfEtcd(0.2),
         },
         Figure {
-            what: "p99 of 1,500 writes/s",
+            what: "p99 latency at 1,500 writes/s",
             unit: "ms",
             target: Target::AtMostOfEtcd(0.2),
         },
         Figure {
-            what: "server's CPU at 1,500 writes/s",
+            what: "server CPU at 1,500 writes/s",
             unit: "cores",
             target: Target::AtMost(0.3),
         },

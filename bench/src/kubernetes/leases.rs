@@ -37,12 +37,12 @@ impl Bench for Leases {
     const NAME: &'static str = "leases";
     const FIGURES: &'static [Figure] = &[
         Figure {
-            what: "longest write while 10,000 leases end",
+            what: "max write latency while 10,000 leases expire",
             unit: "ms",
             target: Target::AtMost(20.0),
         },
         Figure {
-            what: "time from the first to the last end",
+            what: "time from the first expiry to the last",
             unit: "s",
             target: Target::None,
         },
@@ -101,7 +101,7 @@ fn make_events(server: &Server, first: u64) -> Result<(), String> {
     })?;
     match made.iter().all(|answer| answer.succeeded) {
         true => Ok(()),
-        false => Err(server.fail(&"an event is there already")),
+        false => Err(server.fail(&"a Kubernetes Event object already exists")),
     }
 }
 
@@ -128,7 +128,7 @@ fn call_each<Request: Message, Answer: Message + Default>(
                     answers.push(decode(message)?);
                 }
                 What::End if open.contains(&event.stream) => {
-                    return Err(format!("{path}: refused"));
+                    return Err(format!("{path}: the request was rejected"));
                 }
                 What::End => {}
             }
@@ -156,7 +156,7 @@ fn wait_for_ends(server: &Server, revision: i64) -> Result<[Instant; 2], String>
         }
         if began.elapsed() > PATIENCE {
             let left = COUNT - gone;
-            return Err(server.fail(&format!("{left} leases have not ended after a minute")));
+            return Err(server.fail(&format!("{left} leases have not expired after a minute")));
         }
     }
 }

@@ -30,12 +30,12 @@ pub(super) struct Lists;
 impl Bench for Lists {
     const NAME: &'static str = "lists";
     const FIGURES: &'static [Figure] = &[
-        time("three caches filled by RangeStream"),
-        memory("memory above rest"),
-        time("by pages of 500"),
-        memory("memory above rest, pages of 500"),
-        time("by pages of 10,000"),
-        memory("memory above rest, pages of 10,000"),
+        time("time to fill three caches with RangeStream"),
+        memory("extra memory with RangeStream"),
+        time("time with pages of 500"),
+        memory("extra memory with pages of 500"),
+        time("time with pages of 10,000"),
+        memory("extra memory with pages of 10,000"),
     ];
 
     fn prepare(server: &Server, _: Scale) -> Result<Self, String> {
@@ -92,7 +92,7 @@ fn fill_cache(server: &Server, way: Way) -> Result<Duration, String> {
     };
     match count {
         COUNT => Ok(began.elapsed()),
-        _ => Err(server.fail(&format!("a list has {count} of {COUNT} objects"))),
+        _ => Err(server.fail(&format!("a list returned {count} of {COUNT} objects"))),
     }
 }
 
@@ -115,7 +115,9 @@ fn stream(server: &Server) -> Result<usize, String> {
                     revision = piece.header.unwrap_or_default().revision;
                 }
                 // The last piece alone tells the revision.
-                What::End if revision == 0 => return Err(server.fail(&"RangeStream: refused")),
+                What::End if revision == 0 => {
+                    return Err(server.fail(&"RangeStream: the request was rejected"));
+                }
                 What::End => return Ok(count),
             }
         }

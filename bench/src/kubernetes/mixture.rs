@@ -51,14 +51,14 @@ impl Bench for Mixture {
     const NAME: &'static str = "mixture";
     const FIGURES: &'static [Figure] = &[
         Figure {
-            what: "calls of 20 clients",
+            what: "throughput with 20 clients",
             unit: "1/s",
             target: Target::AtLeastOfEtcd(2.0),
         },
-        p99("p99 of gets"),
-        p99("p99 of lists"),
-        p99("p99 of watches until they have begun"),
-        p99("p99 of writes"),
+        p99("p99 get latency"),
+        p99("p99 list latency"),
+        p99("p99 watch creation latency"),
+        p99("p99 write latency"),
     ];
 
     fn prepare(_: &Server, scale: Scale) -> Result<Self, String> {
@@ -161,7 +161,7 @@ impl Load {
                     continue;
                 };
                 let What::Message(message) = event.what else {
-                    return Err(format!("{:?} was refused", call.kind));
+                    return Err(format!("{:?}: the request was rejected", call.kind));
                 };
                 self.seen.push((call.kind, now - call.began));
                 self.on_answer(&call, message)?;
@@ -249,7 +249,10 @@ impl Load {
         if matches!(call.kind, Kind::Update | Kind::Create | Kind::Delete) {
             let answer: pb::TxnResponse = decode(message)?;
             if !answer.succeeded {
-                return Err(format!("{:?}: changed by somebody else", call.kind));
+                return Err(format!(
+                    "{:?}: another client modified the object",
+                    call.kind
+                ));
             }
             client.revision = answer.header.unwrap_or_default().revision;
             client.objects.retain(|(key, _)| *key != call.key);

@@ -33,34 +33,34 @@ use server::Server;
 /// What to measure.
 #[derive(Args)]
 pub(crate) struct Options {
-    /// Quorate's server.
+    /// Path to the quorate binary.
     #[arg(long, default_value = "target/release/quorate")]
     ours: PathBuf,
-    /// etcd's server.
+    /// Path to the etcd binary.
     #[arg(long)]
     etcd: PathBuf,
-    /// Only these, separated by commas.
+    /// Run only these workloads (comma-separated).
     #[arg(long, value_enum, value_delimiter = ',')]
     only: Vec<Load>,
-    /// Rounds of each on each server; medians count.
+    /// Number of rounds per workload and server. The median is reported.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..))]
     rounds: u64,
-    /// Seconds of load in a round, where the load does not end by itself.
+    /// Duration of a round, for workloads that do not have a fixed size.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..))]
     seconds: u64,
-    /// What fits in a minute: heartbeats, progress and compaction, two rounds of two seconds.
+    /// Run a one-minute subset: heartbeats, progress and compaction, in two rounds of two seconds.
     #[arg(long, conflicts_with_all = ["only", "rounds", "seconds"])]
     short: bool,
-    /// Members of each cluster. The first one gets the load.
+    /// Number of members in each cluster. The load goes to the first member.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=7))]
     members: u64,
-    /// Pods of 15 KB for `memory`, each updated five times.
+    /// Number of 15 KB pods in the `memory` workload. Each pod is updated five times.
     #[arg(long, default_value_t = 6_000, value_parser = clap::value_parser!(u64).range(1..))]
     pods: u64,
-    /// Where table and figures go.
+    /// Directory for the results: a Markdown table and JSON.
     #[arg(long, default_value = "target/bench")]
     output: PathBuf,
-    /// Where the servers keep their data: the disk that is measured.
+    /// Parent directory for the servers' data. Put it on the disk that you want to measure.
     #[arg(long)]
     directory: Option<PathBuf>,
 }
@@ -68,23 +68,24 @@ pub(crate) struct Options {
 /// The benches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Load {
-    /// 5,000 and 15,000 nodes say that they are alive.
+    /// 5,000 and then 15,000 nodes send heartbeats.
     Heartbeats,
-    /// Three API servers start and read 30,000 objects each.
+    /// Three API servers start, and each lists 30,000 objects.
     Lists,
-    /// Caches ask how far their watches have come, beside 5,000 events a second.
+    /// Watch caches request progress notifications during 5,000 events per second.
     Progress,
-    /// The calls of etcd's robustness tests, as fast as they are answered.
+    /// The Kubernetes request mix from etcd's robustness tests, at maximum throughput.
     Mixture,
-    /// History is forgotten while objects are written.
+    /// A compaction runs while objects are being written.
     Compaction,
-    /// Every change of a pod goes to three API servers with 60 watches each.
+    /// Every pod update goes to three API servers with 60 watches each.
     FanOut,
-    /// What a stored byte takes of memory and disk.
+    /// Memory and disk space per stored byte.
     Memory,
-    /// Reads beside 40 writers, while every sync takes 20 ms more. Needs `strace`.
+    /// Reads run concurrently with 40 writers, and every fsync is delayed by 20 ms. Requires
+    /// `strace`.
     SlowDisk,
-    /// 10,000 leases end together while nodes say that they are alive.
+    /// 10,000 leases expire at once while nodes send heartbeats.
     Leases,
 }
 
@@ -185,7 +186,7 @@ fn alternate<B: Bench>(
     let mut sides = Vec::new();
     let members = usize::try_from(options.members).expect("a few");
     for (name, binary) in [("quorate", &options.ours), ("etcd", &options.etcd)] {
-        eprintln!("{}: {name} gets its data", B::NAME);
+        eprintln!("{}: loading data into {name}", B::NAME);
         let mut server = Server::start(name, binary, directory, members, &B::run_by())?;
         let bench = B::prepare(&server, scale).map_err(|error| server.fail(&error))?;
         server.pause(true)?;
@@ -215,7 +216,7 @@ fn alternate<B: Bench>(
         }
     }
     let client = Figure {
-        what: "what the client itself took",
+        what: "client CPU",
         unit: "cores",
         target: Target::None,
     };
@@ -236,8 +237,8 @@ async fn measure_memory(options: &Options, directory: &Path) -> Result<Vec<Row>,
         unit: "bytes",
         target: Target::AtMost(most),
     };
-    let memory = figure("memory for each byte stored", 0.5);
-    let disk = figure("disk for each byte stored", 0.3);
+    let memory = figure("memory per stored byte", 0.5);
+    let disk = figure("disk space per stored byte", 0.3);
     Ok(vec![
         Row::new("memory", memory, [vec![ours.memory], vec![etcd.memory]]),
         Row::new("memory", disk, [vec![ours.disk], vec![etcd.disk]]),
@@ -259,6 +260,6 @@ fn store(output: &Path, rows: &[Row]) -> Result<(), String> {
     std::fs::write(output.join("kubernetes.md"), text).map_err(fail)?;
     let json = serde_json::to_string_pretty(rows).map_err(|error| error.to_string())?;
     std::fs::write(output.join("kubernetes.json"), json).map_err(fail)?;
-    println!("table and figures are in {}", output.display());
+    println!("Wrote the table and JSON to {}", output.display());
     Ok(())
 }

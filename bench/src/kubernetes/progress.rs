@@ -29,12 +29,12 @@ impl Bench for Progress {
     const NAME: &'static str = "progress";
     const FIGURES: &'static [Figure] = &[
         Figure {
-            what: "p99.9 until a watch has reached the revision that was asked for",
+            what: "p99.9 time for a watch to reach the requested revision",
             unit: "ms",
             target: Target::AtMost(10.0),
         },
         Figure {
-            what: "events that came after progress beyond them",
+            what: "events delivered after a progress notification that covered them",
             unit: "events",
             target: Target::AtMost(0.0),
         },
@@ -111,7 +111,7 @@ fn ask_again_and_again(server: &Server, time: Duration) -> Result<(Vec<Duration>
             return Ok((waits, too_early));
         }
         if began.elapsed() > time + PATIENCE {
-            return Err(server.fail(&"a watch does not tell its progress"));
+            return Err(server.fail(&"timed out waiting for a watch progress notification"));
         }
         if Instant::now() >= next {
             next += INTERVAL;

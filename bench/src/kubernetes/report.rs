@@ -107,7 +107,7 @@ impl Row {
 /// In Markdown.
 pub(super) fn table(rows: &[Row]) -> String {
     let mut text = String::from(
-        "| bench | figure | Quorate | etcd | target | reached |\n|---|---|--:|--:|---|---|\n",
+        "| workload | measurement | Quorate | etcd | target | met |\n|---|---|--:|--:|---|---|\n",
     );
     for row in rows {
         let reached = match row.is_reached {

@@ -56,10 +56,10 @@ impl Server {
         let began = Instant::now();
         while let Err(error) = self.revision() {
             if let Some((_, log)) = self.cluster.died() {
-                return Err(self.fail(&format!("it has ended:\n{log}")));
+                return Err(self.fail(&format!("the server exited:\n{log}")));
             }
             if began.elapsed() > PATIENCE {
-                return Err(format!("{error}, for {} s", PATIENCE.as_secs()));
+                return Err(format!("{error} (gave up after {} s)", PATIENCE.as_secs()));
             }
             std::thread::sleep(Duration::from_millis(20));
         }
@@ -140,7 +140,9 @@ pub(super) fn ask<Answer: Message + Default>(
         for event in events.drain(..).filter(|event| event.stream == stream) {
             match event.what {
                 What::Message(message) => answer = Some(decode(message)?),
-                What::End => return answer.ok_or_else(|| format!("{path}: refused")),
+                What::End => {
+                    return answer.ok_or_else(|| format!("{path}: the request was rejected"));
+                }
             }
         }
     }

@@ -27,12 +27,12 @@ impl Bench for SlowDisk {
     const NAME: &'static str = "slow-disk";
     const FIGURES: &'static [Figure] = &[
         Figure {
-            what: "p99 of linearizable gets beside 40 writers, each sync 20 ms slower",
+            what: "p99 linearizable get latency with 40 writers and a 20 ms fsync delay",
             unit: "ms",
             target: Target::AtMost(5.0),
         },
         Figure {
-            what: "writes",
+            what: "write throughput",
             unit: "1/s",
             target: Target::None,
         },
@@ -100,11 +100,11 @@ fn read(server: &Server, time: Duration) -> Result<Vec<Duration>, String> {
             continue;
         }
         let turned = connection.turn((!is_over).then_some(due), &mut events);
-        turned.map_err(|error| server.fail(&format!("a read: {error}")))?;
+        turned.map_err(|error| server.fail(&format!("read failed: {error}")))?;
         for event in events.drain(..) {
             match (event.what, open.remove(&event.stream)) {
                 (What::Message(_), Some(due)) => took.push(due.elapsed()),
-                (What::End, Some(_)) => return Err(server.fail(&"a read was refused")),
+                (What::End, Some(_)) => return Err(server.fail(&"a read was rejected")),
                 _ => {}
             }
         }

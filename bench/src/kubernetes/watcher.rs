@@ -90,7 +90,7 @@ impl Watcher {
         }
         let mut events: Vec<Event> = Vec::new();
         let turned = self.connection.turn(until, &mut events);
-        turned.map_err(|error| format!("a watch: {error}"))?;
+        turned.map_err(|error| format!("watch failed: {error}"))?;
         let now = Instant::now();
         let mut seen = Vec::new();
         for event in events {
@@ -98,11 +98,11 @@ impl Watcher {
                 continue;
             };
             let What::Message(message) = event.what else {
-                return Err("a watch has ended".into());
+                return Err("a watch stream closed unexpectedly".into());
             };
             let response: pb::WatchResponse = decode(message)?;
             if response.canceled {
-                return Err(format!("a watch was cancelled: {}", response.cancel_reason));
+                return Err(format!("a watch was canceled: {}", response.cancel_reason));
             }
             seen.push((*number, response, now));
         }
@@ -124,13 +124,15 @@ impl Watcher {
         let mut told_at = None;
         while !last.is_reached(newest) {
             if last.is_told() && told_at.get_or_insert_with(Instant::now).elapsed() > PATIENCE {
-                return Err(format!("no event of a watch after revision {newest}"));
+                return Err(format!(
+                    "timed out waiting for a watch event after revision {newest}"
+                ));
             }
             for (number, response, at) in self.turn(Some(Instant::now() + LOOK_INTERVAL))? {
                 for event in response.events {
                     newest = event.kv.unwrap_or_default().mod_revision;
                     if number != 0 {
-                        return Err("a watch has seen another prefix".into());
+                        return Err("a watch received an event outside its prefix".into());
                     }
                     arrivals.push((newest, at));
                 }

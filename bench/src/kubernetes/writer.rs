@@ -124,17 +124,17 @@ impl Writer {
                 return Ok(writes);
             }
             let turned = self.connection.turn(due, &mut events);
-            turned.map_err(|error| format!("a write: {error}"))?;
+            turned.map_err(|error| format!("write failed: {error}"))?;
             let answered = Instant::now();
             for event in events.drain(..) {
                 let What::Message(message) = event.what else {
                     if open.contains_key(&event.stream) {
-                        return Err("a write was refused".into());
+                        return Err("a write was rejected".into());
                     }
                     continue;
                 };
                 let found = open.remove(&event.stream);
-                let (number, due) = found.ok_or("an answer to nothing")?;
+                let (number, due) = found.ok_or("received a response that matches no request")?;
                 let revision = self.on_answer(number, message)?;
                 writes.push(Write {
                     due,
@@ -162,7 +162,7 @@ impl Writer {
         let object = &mut self.objects[number];
         if !answer.succeeded {
             let key = String::from_utf8_lossy(&object.key);
-            return Err(format!("{key} was changed by somebody else"));
+            return Err(format!("another client modified {key}"));
         }
         object.is_under_way = false;
         object.version += 1;

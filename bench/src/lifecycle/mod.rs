@@ -18,22 +18,22 @@ use quorate_sim_real::server::Server;
 /// What goes through its life, and where.
 #[derive(Args)]
 pub(crate) struct Options {
-    /// The server to test; it takes etcd's flags.
+    /// Server binary to test. It must accept etcd's flags.
     #[arg(long)]
     server: PathBuf,
-    /// A second server, which goes through the same afterwards: the measure.
+    /// Baseline server binary, such as etcd, to put through the same steps afterward.
     #[arg(long)]
     beside: Option<PathBuf>,
-    /// How many members the cluster grows to.
+    /// Number of members that the cluster grows to.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u8).range(3..=9))]
     members: u8,
-    /// Where the members run: each in a network namespace of its own, or all in this network. Without namespaces nothing
-    /// can be cut.
+    /// Whether each member gets its own network namespace. Without namespaces, the partition steps
+    /// are skipped.
     #[arg(long, value_enum, default_value_t = Ground::Auto)]
     network: Ground,
     #[command(flatten)]
     load: Load,
-    /// More arguments for every member.
+    /// Extra arguments for every member.
     #[arg(last = true)]
     extra: Vec<String>,
 }
@@ -41,11 +41,11 @@ pub(crate) struct Options {
 /// Where members run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Ground {
-    /// Namespaces if they are permitted, otherwise this network.
+    /// Use network namespaces if permitted, and loopback otherwise.
     Auto,
-    /// Namespaces; not permitted is an error.
+    /// Use network namespaces, and fail if they are not permitted.
     Namespaces,
-    /// All on 127.0.0.1.
+    /// Run all members on 127.0.0.1.
     Loopback,
 }
 
@@ -80,11 +80,11 @@ fn ground(wanted: Ground) -> Result<Option<Rc<Network>>, String> {
     match network::enter() {
         Ok(()) => Ok(Some(Rc::new(Network::new()?))),
         Err(error) if wanted == Ground::Namespaces => Err(format!(
-            "network namespaces are not to be had here: {error}"
+            "cannot create network namespaces (use --network loopback to run without them): {error}"
         )),
         Err(error) => {
             println!(
-                "members run in one network, and nothing is cut: no namespaces here ({error})"
+                "network namespaces are unavailable ({error}); running on loopback, without partitions"
             );
             Ok(None)
         }
@@ -126,7 +126,7 @@ async fn live(
         // cuts have given the leadership to others.
         steps::miss_the_log(&mut trial, steps::Absence::CutOff).await?;
     } else {
-        println!("  skipped: cuts between members, for which each needs a network namespace");
+        println!("  skipped the partition steps: they need one network namespace per member");
     }
     steps::reach_the_quota(&mut trial).await?;
     steps::shrink(&mut trial).await?;

@@ -59,11 +59,14 @@ pub(super) async fn replace_all(trial: &mut Trial, server: &Server) -> Result<()
 pub(super) async fn lose_a_disk(trial: &mut Trial, server: &Server) -> Result<(), String> {
     let leader = trial.fleet.leader().await?;
     trial
-        .step("lost disk of the leader, replaced", async |trial| {
-            trial.fleet.lose_disk(&leader)?;
-            trial.fleet.remove(&leader).await?;
-            trial.fleet.join(server).await
-        })
+        .step(
+            "replace the leader after it loses its disk",
+            async |trial| {
+                trial.fleet.lose_disk(&leader)?;
+                trial.fleet.remove(&leader).await?;
+                trial.fleet.join(server).await
+            },
+        )
         .await
 }
 
@@ -92,7 +95,7 @@ pub(super) async fn miss_the_log(trial: &mut Trial, absence: Absence) -> Result<
     let follower = trial.fleet.follower().await?;
     let name = match absence {
         Absence::Stopped => "follower stopped until it needs a snapshot",
-        Absence::CutOff => "follower cut off until it needs a snapshot",
+        Absence::CutOff => "follower isolated until it needs a snapshot",
     };
     trial.fleet.wait_until_entries_are_dropped().await;
     trial
@@ -110,7 +113,7 @@ pub(super) async fn miss_the_log(trial: &mut Trial, absence: Absence) -> Result<
                 }
             }
             let index = commit_index(&trial.fleet).await?;
-            let what = format!("{follower} needs a snapshot");
+            let what = format!("writing until {follower} needs a snapshot");
             let is_enough = async |fleet: &Fleet| is_log_gone(fleet, index).await;
             fill_until(&trial.fleet, &mut trial.tail, &what, is_enough).await?;
             match absence {
@@ -122,7 +125,7 @@ pub(super) async fn miss_the_log(trial: &mut Trial, absence: Absence) -> Result<
                 }
             }
             if trial.fleet.member(&follower).snapshots_received() == snapshots {
-                return Err(format!("{follower} is back without a snapshot"));
+                return Err(format!("{follower} caught up without receiving a snapshot"));
             }
             trial.fleet.on_snapshot();
             Ok(())
@@ -135,12 +138,15 @@ pub(super) async fn miss_the_log(trial: &mut Trial, absence: Absence) -> Result<
 async fn lose_connections(fleet: &Fleet, name: &str) -> Result<(), String> {
     let member = fleet.member(name);
     let others = others(fleet, name);
-    until(&format!("{name} has lost all others"), async || {
-        let kept = others
-            .iter()
-            .find(|other| !member.has_lost(fleet.member(other).id));
-        kept.map_or(Ok(()), |other| Err(format!("it has {other}")))
-    })
+    until(
+        &format!("waiting for {name} to lose contact with all peers"),
+        async || {
+            let kept = others
+                .iter()
+                .find(|other| !member.has_lost(fleet.member(other).id));
+            kept.map_or(Ok(()), |other| Err(format!("still connected to {other}")))
+        },
+    )
     .await
 }
 
@@ -149,9 +155,11 @@ async fn commit_index(fleet: &Fleet) -> Result<u64, String> {
     let urls = fleet.urls();
     // What was on its way to the one that left comes before this in the log.
     let put = async || api::put(&urls[0], "filler", b"small").await;
-    until("a value is written", put).await?;
+    until("writing a value", put).await?;
     let status = async || api::status(&urls[0]).await;
-    Ok(until("a member tells its status", status).await?.raft_index)
+    Ok(until("requesting a member's status", status)
+        .await?
+        .raft_index)
 }
 
 /// Whether no member that is there can tell a follower what comes after an index.
@@ -163,7 +171,7 @@ async fn is_log_gone(fleet: &Fleet, index: u64) -> Result<bool, String> {
         }
         // etcd serves followers from memory, others from the log's files.
         let is_gone = if member.is_etcd() {
-            let what = format!("{} tells its status", member.name);
+            let what = format!("requesting the status of {}", member.name);
             let status = until(&what, async || api::status(&member.client_url).await).await?;
             let kept = SNAPSHOT_COUNT + CATCHUP_ENTRIES + 2 * DROPPED_TOGETHER;
             status.raft_applied_index > index + kept
@@ -201,9 +209,9 @@ impl Way {
 /// Real cuts: the leader is cut off in both directions, in either one, and a bridge stands between two halves.
 pub(super) async fn cut(trial: &mut Trial) -> Result<(), String> {
     for (name, way) in [
-        ("leader cut off", Way::BOTH),
-        ("leader not heard by others", Way::FROM),
-        ("leader hears no others", Way::TO),
+        ("leader isolated", Way::BOTH),
+        ("leader's outbound traffic dropped", Way::FROM),
+        ("leader's inbound traffic dropped", Way::TO),
     ] {
         let leader = trial.fleet.leader().await?;
         trial
@@ -221,7 +229,7 @@ pub(super) async fn cut(trial: &mut Trial) -> Result<(), String> {
             })
             .await?;
     }
-    trial.step("halves that one member joins", halves).await
+    trial.step("partition bridged by one member", halves).await
 }
 
 /// Two halves that only one follower belongs to both of. The leader's half goes on.
@@ -258,11 +266,11 @@ async fn halves(trial: &mut Trial) -> Result<(), String> {
 /// Waits until a member answers no linearizable read any more: the cut works.
 async fn must_be_silent(trial: &Trial, name: &str) -> Result<(), String> {
     let member = trial.fleet.member(name);
-    let what = format!("{name} answers no linearizable read");
+    let what = format!("waiting for {name} to stop serving linearizable reads");
     until_by_attempts(&what, 2 * SILENCE, async || {
         let read = tokio::time::timeout(SILENCE, api::read(&member.client_url)).await;
         match read {
-            Ok(Ok(revision)) => Err(format!("it has answered, at revision {revision}")),
+            Ok(Ok(revision)) => Err(format!("the member served a read at revision {revision}")),
             _ => Ok(()),
         }
     })
@@ -316,21 +324,23 @@ fn for_pairs(fleet: &Fleet, left: &[String], right: &[String], act: impl Fn(&Hos
 /// Values are written until the quota refuses them; then the operator makes room.
 pub(super) async fn reach_the_quota(trial: &mut Trial) -> Result<(), String> {
     trial
-        .step("quota reached, and room made", async |trial| {
+        .step("fill the quota, then free space", async |trial| {
             let fleet = &trial.fleet;
             fill_quota(fleet).await?;
             let urls = fleet.urls();
-            let raised = until("the alarm is raised", async || {
+            let raised = until("waiting for the NOSPACE alarm", async || {
                 let alarms = api::alarms(&urls).await?;
                 if alarms.is_empty() {
-                    return Err("there is no alarm".to_string());
+                    return Err("no alarm is active".to_string());
                 }
                 Ok(alarms)
             })
             .await?;
             let refused = api::put(&urls[0], "filler", b"small").await;
             if refused.is_ok() {
-                return Err(format!("a write is taken in spite of {raised:?}"));
+                return Err(format!(
+                    "a write succeeded despite the active alarms {raised:?}"
+                ));
             }
             let revision = api::revision(&urls).await?;
             trial.tail.reach(revision).await?;
@@ -339,7 +349,7 @@ pub(super) async fn reach_the_quota(trial: &mut Trial) -> Result<(), String> {
                 api::defragment(url).await?;
             }
             // A member that reached its quota later has raised an alarm of its own meanwhile.
-            until("a value is written again", async || {
+            until("waiting for writes to succeed again", async || {
                 for alarm in api::alarms(&urls).await? {
                     api::disarm(&urls, alarm).await?;
                 }
@@ -361,7 +371,7 @@ pub(super) async fn shrink(trial: &mut Trial) -> Result<(), String> {
             (trial.fleet.follower().await?, "a follower")
         };
         trial
-            .step(&format!("shrink to {size}: {role} leaves"), async |trial| {
+            .step(&format!("shrink to {size}: remove {role}"), async |trial| {
                 trial.fleet.remove(&leaving).await
             })
             .await?;

@@ -33,35 +33,35 @@ use peak::Peak;
 /// What to measure.
 #[derive(Args)]
 pub(crate) struct Options {
-    /// Quorate's server.
+    /// Path to the quorate binary.
     #[arg(long, default_value = "target/release/quorate")]
     ours: PathBuf,
-    /// etcd's server; without it Quorate is measured alone.
+    /// Path to the etcd binary. Without it, only Quorate is measured.
     #[arg(long)]
     etcd: Option<PathBuf>,
-    /// Pods in the end, of 15 KB each.
+    /// Total number of pods to create, 15 KB each.
     #[arg(long, default_value_t = 20_000, value_parser = clap::value_parser!(u64).range(1..))]
     pods: u64,
-    /// How often each of them is updated.
+    /// Number of updates per pod.
     #[arg(long, default_value_t = 5)]
     updates: u64,
-    /// Sizes at which both are measured.
+    /// Number of store sizes to measure at.
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u64).range(1..))]
     points: u64,
-    /// What the objects are made from.
+    /// Seed for generating the objects.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Pods as an API server stores them that encrypts everything, so that nothing compresses.
+    /// Store incompressible values, as an API server with encryption at rest does.
     #[arg(long)]
     encrypted: bool,
-    /// Where table and chart go.
+    /// Directory for the results: a Markdown table, JSON and an SVG chart.
     #[arg(long, default_value = "target/bench")]
     output: PathBuf,
-    /// Where the servers keep their data.
+    /// Parent directory for the servers' data.
     #[arg(long)]
     directory: Option<PathBuf>,
-    /// Count all that is used of the directory's file system, which nothing else is to be on. Of one that compresses, such
-    /// as btrfs, the files do not tell what they take.
+    /// Measure the used space of the whole file system instead of file sizes. Use this on a
+    /// compressing file system such as btrfs. The file system must hold nothing else.
     #[arg(long, requires = "directory", conflicts_with = "etcd")]
     whole_file_system: bool,
 }
@@ -264,10 +264,10 @@ async fn serve(name: &str, cluster: &mut Cluster) -> Result<(KvClient<Channel>, 
             return Ok((client, peak));
         }
         if let Some((_, why)) = cluster.died() {
-            return Err(format!("{name} has ended: {why}"));
+            return Err(format!("{name} exited: {why}"));
         }
         if began.elapsed() > PATIENCE {
-            return Err(format!("{name} does not answer at {url}"));
+            return Err(format!("{name} is not responding at {url}"));
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
@@ -368,7 +368,7 @@ impl Subject {
     /// What it costs at rest.
     async fn figures(&mut self, objects: Objects) -> Result<Figures, String> {
         let process = self.cluster.process_id(0);
-        let process = process.ok_or_else(|| self.fail(&"it has ended"))?;
+        let process = process.ok_or_else(|| self.fail(&"the server exited"))?;
         let began = Instant::now();
         let (mut last, mut since) = (0, Instant::now());
         while since.elapsed() < REST && began.elapsed() < PATIENCE {
@@ -413,7 +413,9 @@ impl Subject {
             delays.saturating_record(began.elapsed().as_micros() as u64);
             let answer = answer.map_err(|error| self.fail(&error))?.into_inner();
             if answer.kvs.len() != 1 || answer.kvs[0].value != value {
-                return Err(self.fail(&format!("version {version} of {key} is not what was put")));
+                return Err(self.fail(&format!(
+                    "version {version} of {key} differs from the value that was written"
+                )));
             }
         }
         Ok(Delay {

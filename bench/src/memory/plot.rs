@@ -28,13 +28,14 @@ pub(super) fn store(output: &Path, points: &[Point]) -> Result<(), String> {
     std::fs::write(output.join("memory.json"), json).map_err(fail)?;
     let file = output.join("memory.svg");
     chart(points, &file).map_err(|error| format!("{}: {error}", file.display()))?;
-    println!("table, figures and chart are in {}", output.display());
+    println!("Wrote the table, JSON and chart to {}", output.display());
     Ok(())
 }
 
 fn table(points: &[Point]) -> String {
     let mut text = String::from(
-        "| stored | server | own memory a byte | at its peak | with mapped files | disk a byte | newest: p50, p99 | oldest: p50, p99 | HashKV | restart: cached, from the disk |\n\
+        "| stored | server | memory per byte | at peak | with mapped files | disk per byte | \
+         get newest: p50, p99 | get oldest: p50, p99 | HashKV | restart: warm, cold cache |\n\
          |--:|---|--:|--:|--:|--:|--:|--:|--:|--:|\n",
     );
     for point in points {
@@ -75,16 +76,16 @@ fn chart(points: &[Point], file: &Path) -> Result<(), Box<dyn std::error::Error>
         (
             "Memory without mapped files, GB",
             &[
-                ("at rest", |it| gigabytes(it.own_bytes)),
-                ("at its peak", |it| gigabytes(it.peak_bytes)),
+                ("idle", |it| gigabytes(it.own_bytes)),
+                ("peak", |it| gigabytes(it.peak_bytes)),
             ],
         ),
         (
             "Disk, GB",
-            &[("image and log", |it| gigabytes(it.disk_bytes))],
+            &[("checkpoint and WAL", |it| gigabytes(it.disk_bytes))],
         ),
         (
-            "Median get, µs",
+            "Median get latency, µs",
             &[
                 ("newest", |it| it.newest_us.p50 as f64),
                 ("oldest", |it| it.oldest_us.p50 as f64),

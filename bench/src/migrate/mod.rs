@@ -18,27 +18,29 @@ use quorate_sim_real::server::Server;
 /// What is replaced by what.
 #[derive(Args)]
 pub(crate) struct Options {
-    /// etcd's binary.
+    /// Path to the etcd binary.
     #[arg(long)]
     etcd: PathBuf,
-    /// Quorate's binary.
+    /// Path to the quorate binary.
     #[arg(long)]
     server: PathBuf,
-    /// How many members the cluster has.
+    /// Number of members.
     #[arg(long, default_value_t = 3)]
     members: usize,
-    /// How often it goes there and back.
+    /// Number of times to migrate to Quorate and back.
     #[arg(long, default_value_t = 1)]
     rounds: usize,
-    /// quoratectl: the plan that its `check migration` prints is followed there and back, members moving in place.
+    /// Path to quoratectl. Migrate the members in place and roll back, following the plan that
+    /// `quoratectl check migration` prints.
     #[arg(long, value_name = "QUORATECTL")]
     plan: Option<PathBuf>,
-    /// With --plan: where a program is that the plan names, as `etcd-3.6=/usr/lib/etcd-3.6/etcd`. Repeatable.
+    /// Path to a binary that the plan refers to, such as `etcd-3.6=/usr/lib/etcd-3.6/etcd`. Used
+    /// with --plan. Can be repeated.
     #[arg(long, value_name = "NAME=PATH", value_parser = plan::program)]
     program: Vec<(String, PathBuf)>,
     #[command(flatten)]
     load: Load,
-    /// More arguments for every member.
+    /// Extra arguments for every member.
     #[arg(last = true)]
     extra: Vec<String>,
 }
@@ -69,7 +71,7 @@ async fn replace_all(trial: &mut Trial, by: &Server, round: usize) -> Result<(),
             })
             .await?;
         trial
-            .step(&format!("{round}: {new} leads"), async |trial| {
+            .step(&format!("{round}: {new} becomes leader"), async |trial| {
                 trial.fleet.make_leader(&new).await
             })
             .await?;

@@ -63,14 +63,18 @@ pub(super) async fn follow(options: &Options, control: &Path) -> Result<bool, St
     let mut trial = Trial::begin(&options.load, &etcd, options.members, None).await?;
     let report = programs.plan(&trial).await?;
     if !report.ready || report.there.is_empty() {
-        return Err(format!("the plan does not begin: {report:?}"));
+        return Err(format!(
+            "the migration plan is blocked or empty: {report:?}"
+        ));
     }
-    carry_out(&mut trial, &programs, "there", &report.there).await?;
+    carry_out(&mut trial, &programs, "migrate", &report.there).await?;
     let moved = programs.plan(&trial).await?;
     if !moved.ready || !moved.there.is_empty() {
-        return Err(format!("after the move there is more to move: {moved:?}"));
+        return Err(format!(
+            "the migration is incomplete after following the plan: {moved:?}"
+        ));
     }
-    carry_out(&mut trial, &programs, "back", &report.back).await?;
+    carry_out(&mut trial, &programs, "roll back", &report.back).await?;
     trial.finish().await
 }
 
@@ -131,7 +135,10 @@ impl Programs {
         match step.act {
             Act::Stop => trial.fleet.stop(&step.member).await,
             Act::Start => {
-                let (program, arguments) = step.command.split_first().ok_or("no command")?;
+                let (program, arguments) = step
+                    .command
+                    .split_first()
+                    .ok_or("a step of the plan has no command")?;
                 let server = Server::new(&self.find(program), &[])?;
                 trial
                     .fleet
@@ -159,7 +166,9 @@ impl Programs {
     }
 
     async fn run(&self, command: Vec<String>) -> Result<Output, String> {
-        let (program, arguments) = command.split_first().ok_or("no command")?;
+        let (program, arguments) = command
+            .split_first()
+            .ok_or("a step of the plan has no command")?;
         let mut process = Command::new(self.find(program));
         process.args(arguments).current_dir(self.directory.path());
         // The clients go on meanwhile.

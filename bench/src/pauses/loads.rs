@@ -31,21 +31,21 @@ const OBJECTS: Objects = Objects { seed: 1 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum Load {
-    /// Nothing else.
+    /// No background work.
     Rest,
-    /// All keys in one stream.
+    /// Stream all keys.
     List,
-    /// The hash of all keys and their history.
+    /// Hash all keys and their history (HashKV).
     HashKv,
-    /// The hash of the database; Quorate writes a checkpoint for it.
+    /// Hash the database file. Quorate writes a checkpoint to do this.
     Hash,
-    /// Quorate writes a checkpoint for it, too.
+    /// Defragment. Quorate writes a checkpoint to do this.
     Defragment,
-    /// A snapshot is read.
+    /// Download a snapshot.
     Backup,
-    /// A learner joins with an empty disk.
+    /// Add a learner with an empty data directory.
     Join,
-    /// All history is forgotten.
+    /// Compact all history.
     Compact,
 }
 
@@ -58,14 +58,14 @@ impl Load {
 
     pub(super) fn name(self) -> &'static str {
         match self {
-            Self::Rest => "nothing",
-            Self::List => "a list of all keys",
+            Self::Rest => "none",
+            Self::List => "list all keys",
             Self::HashKv => "HashKV",
-            Self::Hash => "a hash of the file",
-            Self::Defragment => "a defragmentation",
-            Self::Backup => "a backup",
-            Self::Join => "a member that joins",
-            Self::Compact => "a compaction",
+            Self::Hash => "hash the database",
+            Self::Defragment => "defragment",
+            Self::Backup => "backup",
+            Self::Join => "add a learner",
+            Self::Compact => "compact",
         }
     }
 }
@@ -84,10 +84,10 @@ impl Side<'_> {
         let began = Instant::now();
         while let Err(error) = revision(&self.address, false) {
             if let Some((_, log)) = self.cluster.died() {
-                return Err(format!("it has ended:\n{log}"));
+                return Err(format!("the server exited:\n{log}"));
             }
             if began.elapsed() > Duration::from_secs(60) {
-                return Err(format!("{error}, for a minute"));
+                return Err(format!("{error} (gave up after a minute)"));
             }
             thread::sleep(Duration::from_millis(20));
         }
@@ -135,7 +135,7 @@ impl Side<'_> {
         }
         match answered >= txns {
             true => Ok(()),
-            false => Err(format!("{} transactions were refused", txns - answered)),
+            false => Err(format!("{} transactions were rejected", txns - answered)),
         }
     }
 
@@ -190,10 +190,10 @@ impl Side<'_> {
         // Learners answer nothing but what may be old.
         while revision(url.trim_start_matches("http://"), true).unwrap_or(0) < revision_now {
             if let Some((_, log)) = cluster.died() {
-                return Err(format!("a member has ended:\n{log}"));
+                return Err(format!("a member exited:\n{log}"));
             }
             if began.elapsed() > PATIENCE {
-                return Err("a new member never had what was there before".into());
+                return Err("timed out waiting for the new member to catch up".into());
             }
             thread::sleep(Duration::from_millis(50));
         }
@@ -260,11 +260,16 @@ fn answer(
         for event in events.drain(..).filter(|event| event.stream == stream) {
             match event.what {
                 What::Message(message) => last = Some(message),
-                What::End => return last.ok_or_else(|| format!("{method}: refused")),
+                What::End => {
+                    return last.ok_or_else(|| format!("{method}: the request was rejected"));
+                }
             }
         }
     }
-    Err(format!("{method}: no answer for {} s", PATIENCE.as_secs()))
+    Err(format!(
+        "{method}: no response for {} s",
+        PATIENCE.as_secs()
+    ))
 }
 
 fn encode(request: &impl Message, out: &mut Vec<u8>) {

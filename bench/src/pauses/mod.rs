@@ -34,28 +34,28 @@ const REST: Duration = Duration::from_millis(500);
 /// Which servers, with how much data.
 #[derive(Args)]
 pub(crate) struct Options {
-    /// The server.
+    /// Server binary to measure.
     #[arg(long)]
     server: PathBuf,
-    /// A second server, which gets the same: the measure.
+    /// Baseline server binary, such as etcd, to measure under the same load.
     #[arg(long)]
     beside: Option<PathBuf>,
-    /// Data in the store, half of it history. It has to fit in memory.
+    /// Amount of data to load, half of it history. It must fit in memory.
     #[arg(long, default_value_t = 1.0, value_parser = gigabytes)]
     gigabytes: f64,
-    /// Bytes of a value.
+    /// Size of each loaded value.
     #[arg(long, default_value_t = 1_024, value_parser = clap::value_parser!(u32).range(8..=16_384))]
     value_bytes: u32,
-    /// Puts in each second, of 256 bytes.
+    /// Rate of the measured puts, which write 256 bytes each.
     #[arg(long, default_value_t = 5_000, value_parser = clap::value_parser!(u32).range(1..=200_000))]
     puts_per_second: u32,
-    /// Only these loads, separated by commas.
+    /// Run only these kinds of background work (comma-separated).
     #[arg(long, value_enum, value_delimiter = ',')]
     only: Vec<Load>,
-    /// The servers never sync: what is left are their own delays.
+    /// Disable fsync, to measure only the latency that the server itself adds.
     #[arg(long)]
     no_sync: bool,
-    /// Where the servers keep their data: the disk that is measured.
+    /// Parent directory for the servers' data. Put it on the disk that you want to measure.
     #[arg(long)]
     directory: Option<PathBuf>,
 }
@@ -63,7 +63,7 @@ pub(crate) struct Options {
 fn gigabytes(text: &str) -> Result<f64, String> {
     match text.parse() {
         Ok(gigabytes) if (0.001..=64.0).contains(&gigabytes) => Ok(gigabytes),
-        _ => Err("expected 0.001 to 64".into()),
+        _ => Err("expected a number from 0.001 to 64".into()),
     }
 }
 
@@ -71,7 +71,8 @@ fn gigabytes(text: &str) -> Result<f64, String> {
 pub(crate) fn run(options: &Options) -> Result<bool, String> {
     let disk = options.directory.clone().unwrap_or_else(std::env::temp_dir);
     println!(
-        "  server     beside                 longest put ms   above 20 ms   refused   longest sync ms   client late ms    took s   machine stood s   longest without ms"
+        "  server     background work            max put ms  puts > 20 ms  rejected      max fsync ms    \
+         client lag ms    took s  machine stalls s  max excl. stalls ms"
     );
     for binary in std::iter::once(&options.server).chain(&options.beside) {
         let directory = TempDir::new_in(&disk);
@@ -104,10 +105,7 @@ fn measure(options: &Options, binary: &Path, name: &str, directory: &Path) -> Re
     let began = Instant::now();
     side.fill(options.gigabytes, value_bytes)?;
     let took = began.elapsed().as_secs_f64();
-    eprintln!(
-        "{name}: {} GB are there after {took:.1} s",
-        options.gigabytes
-    );
+    eprintln!("{name}: loaded {} GB in {took:.1} s", options.gigabytes);
 
     for load in Load::chosen(&options.only) {
         let address = side.address.clone();

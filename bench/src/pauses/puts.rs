@@ -83,7 +83,7 @@ pub(super) fn put_steadily(
     is_over: &AtomicBool,
 ) -> Result<Vec<Put>, String> {
     go_first();
-    let fail = |error: std::io::Error| format!("a put: {error}");
+    let fail = |error: std::io::Error| format!("put failed: {error}");
     let mut connection = Connection::open(address, false).map_err(fail)?;
     let method = connection.method("/etcdserverpb.KV/Put", &[]);
     let value = Bytes::from(vec![b'v'; VALUE_BYTES]);
@@ -125,7 +125,9 @@ pub(super) fn put_steadily(
                     }
                 }
                 What::End => {
-                    let put = open.remove(&event.stream).ok_or("an answer to nothing")?;
+                    let put = open
+                        .remove(&event.stream)
+                        .ok_or("received a response that matches no request")?;
                     puts.push(Put {
                         due: put.due,
                         sent: put.sent,

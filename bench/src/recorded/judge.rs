@@ -48,7 +48,9 @@ pub(crate) async fn judge(
         let known = written(url, agreed.compacted.max(0) + 1, revision).await?;
         let wanted = log.iter().filter(|(at, ..)| *at > agreed.compacted);
         if !known.iter().eq(wanted) {
-            return Err(format!("{url} has written something else than others"));
+            return Err(format!(
+                "Diverged members: {url} has a different write history than the other members"
+            ));
         }
     }
     let history = History(std::mem::take(
@@ -84,11 +86,11 @@ fn judge_history(history: &History) -> Result<String, String> {
         fault => fault.to_string(),
     })?;
     if writes == 0 || reads == 0 {
-        return Err("nothing was compared".into());
+        return Err("the history has no completed reads or no completed writes to check".into());
     }
     Ok(format!(
-        "linearizable: {} operations ({writes} writes and {reads} reads answered, {unknown} writes unknown of which \
-         {unknown_seen} were seen), judged in {:.1?}",
+        "linearizable: {} operations ({writes} writes and {reads} reads completed; {unknown} writes had an \
+         unknown outcome, and {unknown_seen} of those were observed), checked in {:.1?}",
         history.0.len(),
         began.elapsed()
     ))
@@ -104,7 +106,7 @@ pub(crate) struct Agreed {
 
 /// Waits until all members have a revision, and have compacted alike; then their hashes must be equal.
 pub(crate) async fn agree(urls: &[String], revision: i64) -> Result<Agreed, String> {
-    let what = format!("HashKV of all members at revision {revision}");
+    let what = format!("requesting HashKV from all members at revision {revision}");
     let all = until(&what, async || {
         let mut all = Vec::new();
         for url in urls {
@@ -113,14 +115,16 @@ pub(crate) async fn agree(urls: &[String], revision: i64) -> Result<Agreed, Stri
         }
         let compacted = all[0].compacted;
         if all.iter().any(|one| one.compacted != compacted) {
-            return Err(format!("compacted to different revisions: {all:?}"));
+            return Err(format!(
+                "the members have different compaction revisions: {all:?}"
+            ));
         }
         Ok(all)
     })
     .await?;
     if all.iter().any(|one| one.hash != all[0].hash) {
         return Err(format!(
-            "HashKV at revision {revision} differs: {:?}",
+            "Diverged members: HashKV at revision {revision} differs: {:?}",
             urls.iter().zip(&all).collect::<Vec<_>>()
         ));
     }
@@ -134,7 +138,7 @@ fn check_log(history: &[Operation], log: &Written) -> Result<(), String> {
     for (revision, _, value) in puts {
         if let Some(first) = at.insert(value, *revision) {
             return Err(format!(
-                "{value} was written at revision {first} and again at {revision}"
+                "Duplicate write: {value} was written at revision {first} and again at {revision}"
             ));
         }
     }
@@ -146,7 +150,13 @@ fn check_log(history: &[Operation], log: &Written) -> Result<(), String> {
         let wanted = answer.succeeded.then_some(answer.revision);
         let found = at.get(value.as_str()).copied();
         if found != wanted {
-            return Err(format!("the log has it at {found:?}:\n  {operation:?}"));
+            let watched = match found {
+                Some(revision) => format!("it at revision {revision}"),
+                None => "no such write".to_owned(),
+            };
+            return Err(format!(
+                "The response to a write contradicts the watch history, which has {watched}:\n  {operation:?}"
+            ));
         }
     }
     Ok(())
@@ -167,9 +177,11 @@ async fn written(url: &str, from: i64, until: i64) -> Result<Written, String> {
     while written.last().is_none_or(|(last, ..)| *last < until) {
         let next = tokio::time::timeout(PATIENCE, stream.message()).await;
         let response = next
-            .map_err(|_| format!("{url}: no events up to revision {until}"))?
+            .map_err(|_| {
+                format!("{url}: timed out waiting for watch events up to revision {until}")
+            })?
             .map_err(fail)?;
-        let response = response.ok_or("the watch ended")?;
+        let response = response.ok_or("the watch stream closed unexpectedly")?;
         if response.canceled {
             return Err(format!("{url}: {}", response.cancel_reason));
         }

@@ -47,9 +47,9 @@ impl Tail {
         let wait = self.seen.wait_for(|seen| *seen >= revision);
         match tokio::time::timeout(quorate_sim_real::patience::PATIENCE, wait).await {
             Ok(Ok(_)) => Ok(()),
-            Ok(Err(_)) => Err("the watch over everything has ended".into()),
+            Ok(Err(_)) => Err("the watch that records all writes has stopped".into()),
             Err(_) => Err(format!(
-                "the watch over everything does not come to revision {revision} by {:?}",
+                "the watch that records all writes did not reach revision {revision} on any of {:?}",
                 self.members.lock().expect("no panic")
             )),
         }

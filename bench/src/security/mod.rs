@@ -27,10 +27,11 @@ use quorate_sim_real::process::Process;
 /// The servers to ask.
 #[derive(Args)]
 pub(crate) struct Options {
-    /// A server's binary; a member of its own is started.
+    /// Server binary to test. A new single-member cluster is started with it.
     #[arg(long)]
     server: PathBuf,
-    /// The binary of the server that is the measure. Without it the table of the other one is printed.
+    /// Baseline server binary, such as etcd, to compare with. Without it, the results of --server
+    /// are printed as a table.
     #[arg(long)]
     beside: Option<PathBuf>,
 }
@@ -50,12 +51,12 @@ pub(crate) async fn run(options: &Options) -> Result<bool, String> {
             cells += 1;
             if ours != theirs {
                 different += 1;
-                println!("{name}, {column}\n    server: {ours}\n    beside: {theirs}");
+                println!("{name}, {column}\n    server:   {ours}\n    baseline: {theirs}");
             }
         }
     }
     println!(
-        "{} calls, {cells} answers, {different} differences",
+        "{} calls, {cells} responses, {different} differences",
         table.len()
     );
     Ok(different == 0)
@@ -117,7 +118,7 @@ async fn ask(authority: &Authority, plain: u16, secure: u16) -> Result<Table, St
 /// A connection to a member that has just been started.
 async fn connect(port: u16) -> Result<Channel, String> {
     let url = format!("http://127.0.0.1:{port}");
-    patience::until("a member that leads", async || {
+    patience::until("waiting for a leader", async || {
         let endpoint = Endpoint::from_shared(url.clone()).map_err(|error| error.to_string())?;
         let connected = endpoint.connect().await;
         let channel = connected.map_err(|error| error.to_string())?;
