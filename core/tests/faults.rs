@@ -1,39 +1,43 @@
-//! The tests that `docs/etcd-faults.md` names exist.
+//! Checks that every bug in `docs/internals/etcd-bugs.md` names regression tests that exist.
+//!
+//! On that page, a bug is a list item. Each of its tests follows on an indented line, in backticks,
+//! as `path::function` or as the path of a scenario.
 
 use std::path::Path;
 
-#[test]
-fn every_fault_is_held_by_a_test_that_exists() {
+fn read(path: &str) -> String {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let read = |path: &str| {
-        let text = std::fs::read_to_string(root.join(path));
-        text.unwrap_or_else(|error| panic!("{path}: {error}"))
+    std::fs::read_to_string(root.join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
+}
+
+fn assert_exists(test: &str) {
+    let Some((path, name)) = test.split_once("::") else {
+        let is_scenario = test.starts_with("scenarios/") && !read(test).is_empty();
+        assert!(is_scenario, "{test} is neither a test nor a scenario");
+        return;
     };
-    let page = read("docs/etcd-faults.md");
-    let rows = page.lines().filter(|line| line.starts_with("| "));
-    let rows = rows.filter(|line| !line.starts_with("| Fault in etcd "));
-    let mut faults = 0;
-    for row in rows {
-        let cells: Vec<_> = row.trim_matches('|').split('|').map(str::trim).collect();
-        let &[_, tests] = &cells[..] else {
-            panic!("two columns are expected: {row}");
-        };
-        let tests: Vec<_> = tests.split('`').skip(1).step_by(2).collect();
-        assert!(!tests.is_empty(), "no test: {row}");
+    let source = read(path);
+    let (before, _) = source
+        .split_once(&format!("fn {name}("))
+        .unwrap_or_else(|| panic!("{path} has no function {name}"));
+    let attribute = before.trim_end().trim_end_matches("async").trim_end();
+    assert!(attribute.ends_with(']'), "{test} has no test attribute");
+}
+
+#[test]
+fn every_listed_etcd_bug_has_a_regression_test() {
+    let page = read("docs/internals/etcd-bugs.md");
+    let bugs: Vec<_> = page.split("\n- ").skip(1).collect();
+    assert!(bugs.len() > 50, "found only {} bugs", bugs.len());
+    for bug in bugs {
+        let tests: Vec<_> = bug
+            .lines()
+            .filter_map(|line| line.strip_prefix("  `"))
+            .map(|test| test.trim_end_matches('`'))
+            .collect();
+        assert!(!tests.is_empty(), "this bug names no test: {bug}");
         for test in tests {
-            match test.split_once("::") {
-                Some((path, name)) => {
-                    let text = read(path);
-                    let (before, _) = text
-                        .split_once(&format!("fn {name}("))
-                        .unwrap_or_else(|| panic!("{path} has no {name}"));
-                    let attribute = before.trim_end().trim_end_matches("async").trim_end();
-                    assert!(attribute.ends_with(']'), "{name} is no test");
-                }
-                None => assert!(test.starts_with("scenarios/") && !read(test).is_empty()),
-            }
+            assert_exists(test);
         }
-        faults += 1;
     }
-    assert!(faults > 20, "only {faults} rows found");
 }
