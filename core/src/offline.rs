@@ -64,7 +64,7 @@ pub enum OfflineError {
     #[error(transparent)]
     Log(#[from] WalError),
     /// The [`Overseer`] did not let it end.
-    #[error("the backup is not what it should be")]
+    #[error("the backup failed verification")]
     Refused,
     /// What is on a member's disk cannot be opened.
     #[error(transparent)]
@@ -76,7 +76,7 @@ pub enum OfflineError {
     #[error(transparent)]
     Apply(#[from] ApplyError),
     /// Entries are missing.
-    #[error("the log goes on with entry {}, but {} is the next one", .found.0, .expected.0)]
+    #[error("gap in the Raft log: found entry {}, expected entry {}", .found.0, .expected.0)]
     Gap {
         /// The next one.
         expected: Index,
@@ -84,10 +84,10 @@ pub enum OfflineError {
         found: Index,
     },
     /// The directory has never held a member that took part.
-    #[error("there is no member here that has taken part in a cluster")]
+    #[error("the data directory has no data from a member that has joined a cluster")]
     NoMember,
     /// The member was removed from its cluster.
-    #[error("{:x} is no member of its cluster any more; take another one", .0.0)]
+    #[error("member {:x} was removed from its cluster; use another member's data directory", .0.0)]
     NotAMember(MemberId),
 }
 
@@ -504,7 +504,7 @@ fn pairs(
     let outer = bucket.clone();
     Ok(bucket.items()?.map(move |item| match item? {
         Item::Pair { key, value } => Ok((key, value)),
-        Item::Bucket(_) => Err(outer.damaged("a bucket in a bucket".to_owned())),
+        Item::Bucket(_) => Err(outer.damaged("unexpected nested bucket".to_owned())),
     }))
 }
 
@@ -518,7 +518,7 @@ fn no_message(row: &Row) -> ImageError {
     ImageError::Record {
         bucket: "key",
         key: format!("{}/{}", row.main, row.sub),
-        problem: "the value is no key-value message".to_owned(),
+        problem: "the value is not a valid KeyValue message".to_owned(),
     }
 }
 

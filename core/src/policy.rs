@@ -267,18 +267,25 @@ impl Watch {
             Step::Promote(id) => {
                 let voters = self.members.values().filter(|known| known.is_voter);
                 let gone = voters.map(|known| known.silent).max().unwrap_or(0);
-                let kept_up = format!("the learner has kept up for {}", time(known(id).healthy));
+                let kept_up = format!(
+                    "the learner has been in sync for {}",
+                    time(known(id).healthy)
+                );
                 match gone >= self.limits.election {
-                    true => format!("{kept_up}, and a voter has been silent for {}", time(gone)),
+                    true => format!(
+                        "{kept_up}, and a voter has been unreachable for {}",
+                        time(gone)
+                    ),
                     false => kept_up,
                 }
             }
             Step::Remove(id) => format!(
-                "the member has been silent for {}, and the others are more without it",
+                "the member has been unreachable for {}, and removing it lowers the quorum size",
                 time(known(id).silent)
             ),
             Step::HandOver(id) => format!(
-                "an entry has been waiting for the disk of this leader for {}; the other member was behind by {} at most",
+                "an entry has waited {} for this leader's disk; the chosen follower recently \
+                 lagged by at most {}",
                 time(known(self.me).behind),
                 time(known(id).slowest())
             ),
@@ -301,7 +308,7 @@ impl fmt::Display for Step {
         match self {
             Self::Promote(id) => write!(f, "promote learner {:x}", id.0),
             Self::Remove(id) => write!(f, "remove member {:x}", id.0),
-            Self::HandOver(id) => write!(f, "hand over leadership to {:x}", id.0),
+            Self::HandOver(id) => write!(f, "transfer leadership to {:x}", id.0),
         }
     }
 }

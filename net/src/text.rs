@@ -62,7 +62,7 @@ fn from_utf8(bytes: &[u8]) -> Result<Cow<'_, str>, NotText> {
         NotText {
             line: 1 + before.iter().filter(|byte| **byte == b'\n').count(),
             found: format!(
-                "the byte {:#04x} is no UTF-8 there",
+                "byte {:#04x} is not valid UTF-8",
                 bytes[error.valid_up_to()]
             ),
         }
@@ -75,7 +75,7 @@ fn from_utf16(bytes: &[u8], unit: impl Fn([u8; 2]) -> u16) -> Result<Cow<'_, str
     let mut text = String::with_capacity(pairs.len());
     let broken = |text: &str| NotText {
         line: 1 + text.matches('\n').count(),
-        found: "half a letter of UTF-16".to_owned(),
+        found: "incomplete UTF-16 character".to_owned(),
     };
     for letter in char::decode_utf16(pairs.iter().map(|pair| unit(*pair))) {
         text.push(letter.map_err(|_| broken(&text))?);
@@ -118,11 +118,12 @@ mod tests {
     fn what_is_no_text_is_refused_with_its_line() {
         assert_eq!(
             decode(b"a\nb\nname: \xe9\n").unwrap_err().to_string(),
-            "line 3: the byte 0xe9 is no UTF-8 there; save the file as UTF-8 (or as UTF-16 with a byte-order mark)"
+            "line 3: byte 0xe9 is not valid UTF-8; save the file as UTF-8 (or as UTF-16 with a \
+             byte-order mark)"
         );
         for half in [&b"\xff\xfea\0\n\0b"[..], &b"\xff\xfea\0\n\0\x34\xd8"[..]] {
             let error = decode(half).unwrap_err().to_string();
-            assert!(error.starts_with("line 2: half a letter"), "{error}");
+            assert!(error.starts_with("line 2: incomplete UTF-16"), "{error}");
             assert_eq!(*for_pem(half), *half);
         }
     }

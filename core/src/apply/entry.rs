@@ -113,26 +113,30 @@ pub(crate) fn stuck(index: u64, reason: impl std::fmt::Display) -> ApplyError {
     ApplyError {
         index,
         reason: format!(
-            "{reason}; either start the etcd that wrote it on this data directory, let it write a snapshot (it does \
-             after --snapshot-count requests), and stop it, or give the entry up: stop all members, and run \
-             'quorateutl skip-entry --index {index}' on each data directory"
+            "{reason}. To recover, start the etcd version that wrote the entry on this data \
+             directory, wait until it writes a snapshot (every --snapshot-count requests), then \
+             stop it. Or discard the entry: stop all members and run 'quorateutl skip-entry \
+             --index {index}' on each data directory"
         ),
     }
 }
 
 pub(crate) fn not_a_request(error: &ReadError) -> String {
-    format!("it is not a request ({error})")
+    format!("the entry is not a valid request ({error})")
 }
 
 pub(super) const PLAIN_PASSWORD: &str =
-    "it holds a password instead of its hash, as etcd before 3.5 wrote it";
+    "the entry contains a plaintext password instead of a hash, as written by etcd before 3.5";
 
 pub(super) fn unknown_kind(request: &pb::InternalRaftRequest) -> String {
     let id = request
         .header
         .as_ref()
         .map_or(request.id, |header| header.id);
-    format!("request {id:x} is of a kind that is not known, of etcd's v2 API or of a newer etcd")
+    format!(
+        "request {id:x} has an unknown type; it comes from etcd's v2 API or from a newer etcd \
+         version"
+    )
 }
 
 /// Whether nothing is asked for that this version knows.

@@ -65,7 +65,7 @@ pub struct State {
 
 /// An entry that this version cannot apply. The member must stop: going on would make it differ from the others.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the log entry at index {index} cannot be applied by this version: {reason}")]
+#[error("this version cannot apply the Raft log entry at index {index}: {reason}")]
 pub struct ApplyError {
     /// The entry.
     pub index: u64,

@@ -200,8 +200,8 @@ impl Unverified {
         let has_conf_state = !self.conf_state.voters.is_empty();
         if membership.conf_state() != self.conf_state && (has_conf_state || self.is_legacy) {
             return Err(conflict(format!(
-                "the members bucket has {}, confState has {}, and the .snap file that would decide \
-                 is missing or damaged",
+                "the members bucket has {}, confState has {}, and the .snap file needed to resolve \
+                 the conflict is missing or damaged",
                 describe(&self.bucket.conf_state()),
                 describe(&self.conf_state),
             )));
@@ -225,7 +225,7 @@ impl Unverified {
             return Ok(());
         }
         Err(conflict(format!(
-            "the WAL yields {}, but the members bucket has {} and confState has {}",
+            "replaying the WAL gives {}, but the members bucket has {} and confState has {}",
             describe(&derived),
             describe(&self.bucket.conf_state()),
             describe(&self.conf_state),

@@ -23,12 +23,13 @@ pub enum RecoverError {
     #[error("snap/db: {0}")]
     Rows(String),
     /// Log and checkpoint do not belong together.
-    #[error("the log and snap/db do not fit together: {0}")]
+    #[error("the WAL and snap/db are inconsistent: {0}")]
     Mismatch(String),
     /// A cluster is to be made of a member that belongs to none.
     #[error(
-        "--force-new-cluster: {:x} is no member of its cluster any more, or not yet; take the directory of another \
-         member, or restore its image with quorateutl snapshot restore --skip-hash-check", .0.0
+        "--force-new-cluster: member {:x} was removed from its cluster or has not finished joining \
+         it; use another member's data directory, or restore this member's snap/db with quorateutl \
+         snapshot restore --skip-hash-check", .0.0
     )]
     NotAMember(MemberId),
 }

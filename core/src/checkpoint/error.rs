@@ -5,7 +5,7 @@
 pub enum ImageError {
     /// The bytes are not what any writer of such images writes.
     #[error(
-        "database image is damaged: page {page}, offset {offset}{}: {problem}",
+        "database file is damaged: page {page}, offset {offset}{}: {problem}",
         in_bucket(bucket)
     )]
     Damaged {
@@ -19,7 +19,7 @@ pub enum ImageError {
         problem: String,
     },
     /// The structure is whole, but a record in it does not mean anything.
-    #[error("database image: bucket {bucket:?}, key {key:?}: {problem}")]
+    #[error("database file has an invalid record: bucket {bucket:?}, key {key:?}: {problem}")]
     Record {
         /// The bucket.
         bucket: &'static str,

@@ -26,7 +26,7 @@ pub enum ConvertError {
     #[error("message type {0} is local and cannot come from a peer")]
     LocalMessage(i32),
     /// The message proposes nothing, or asks for a read without saying which: raft-rs would panic.
-    #[error("message type {0} without an entry")]
+    #[error("message of type {0} has no entry")]
     NoEntry(i32),
 }
 

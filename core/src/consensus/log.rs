@@ -119,11 +119,11 @@ impl Log {
         };
         assert!(
             start >= self.window_first,
-            "an entry at {start} would overwrite what left memory"
+            "appending at index {start} would overwrite entries already evicted from memory"
         );
         assert!(
             start <= self.last() + 1,
-            "a gap before {start}, the log ends at {}",
+            "gap in the Raft log: appending at index {start}, but the last index is {}",
             self.last()
         );
         self.quiet_ticks = 0;
@@ -285,7 +285,7 @@ impl Storage for Log {
     ) -> Result<Vec<Entry>> {
         assert!(
             high <= self.last() + 1,
-            "entries up to {high} of a log that ends at {}",
+            "requested entries up to index {high}, but the Raft log ends at {}",
             self.last()
         );
         if low < self.first {

@@ -177,7 +177,7 @@ impl Consensus {
         };
         let silent = slog::Logger::root(slog::Discard, slog::o!());
         let raw = RawNode::new(&raft_config, log, &silent)
-            .expect("the recovered log and state fit together");
+            .expect("the recovered Raft log and hard state must be consistent");
         let mut consensus = Self {
             member: config.member.0,
             seed: config.seed,

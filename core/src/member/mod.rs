@@ -177,7 +177,7 @@ impl Membership {
     pub fn apply(&mut self, change: &ConfChange, learners_max: usize) -> Result<(), RequestError> {
         let kind = change
             .kind()
-            .map_err(|_| RequestError::Other("unknown type of conf change".into()))?;
+            .map_err(|_| RequestError::Other("unknown conf change type".into()))?;
         let id = MemberId(change.node_id);
         if self.removed.contains(&id) {
             return Err(RequestError::MemberNotFound);
@@ -267,7 +267,7 @@ fn parse_context(change: &ConfChange) -> Result<(MemberRecord, Promotion), Reque
     let promotion: Promotion = serde_json::from_slice(context).map_err(refuse)?;
     if member.id.0 != change.node_id {
         return Err(RequestError::Other(
-            "conf change context names another member".into(),
+            "the member ID in the conf change context does not match the node ID".into(),
         ));
     }
     Ok((member, promotion))

@@ -55,7 +55,7 @@ impl Location {
     fn new(chunk: usize, slot: usize, tombstone: bool) -> Self {
         assert!(
             chunk < CHUNKS_MAX,
-            "the store has {chunk} chunks, more than it can hold"
+            "the in-memory store is full: it has reached its limit of {chunk} chunks"
         );
         assert!(slot < CHUNK_ROWS_MAX, "slot {slot} of chunk {chunk}");
         let place = (chunk as u32) << SLOT_BITS | slot as u32;

@@ -137,7 +137,7 @@ fn decompress(
     let mut rest = Cursor::new(out);
     rest.set_position(end);
     let opened = context.with_borrow_mut(|context| call(context, &mut rest));
-    opened.expect("a packed value opens");
+    opened.expect("cannot decompress a stored value");
 }
 
 /// Makes bases and differences.

@@ -233,12 +233,16 @@ pub(super) fn append(packed: &[u8], base: &Base, out: &mut Vec<u8>) {
     if let Some(source) = base.source() {
         assert!(
             is_sound,
-            "{}: the value of revision {} has changed on the disk since the file was checked",
+            "{}: the value of revision {} has changed on the disk since the file was verified; \
+             the file is corrupt",
             source.name,
             fields(packed, true).modified
         );
     }
-    assert!(is_sound, "a packed record opens to what it was");
+    assert!(
+        is_sound,
+        "a compressed record does not decompress to its original"
+    );
 }
 
 /// Appends the record whose value `append_value` makes of the difference; whether that is the one that was put.
@@ -305,7 +309,7 @@ impl<'a> Plain<'a> {
         let is_sound = assemble(&out[start..], &mut opened, append_value);
         assert!(
             is_sound && opened == self.encoded,
-            "a packed record opens to what it was"
+            "a compressed record does not decompress to its original"
         );
     }
 }
@@ -494,7 +498,7 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "opens to what it was")]
+    #[should_panic(expected = "does not decompress to its original")]
     fn a_record_is_never_opened_with_the_base_of_another() {
         let (plain, mut packed) = (encoded(b"key", b"some value", 0), Vec::new());
         Encoder::new(1, false).pack(&plain, None, None, &mut packed);
@@ -502,7 +506,7 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "opens to what it was")]
+    #[should_panic(expected = "does not decompress to its original")]
     fn a_damaged_one_is_never_taken_for_a_record() {
         let (plain, mut packed) = (encoded(b"key", b"some value", 0), Vec::new());
         let base = Encoder::new(1, false).pack(&plain, None, None, &mut packed);

@@ -31,7 +31,7 @@ pub enum RestoreError<E> {
     #[error(transparent)]
     Source(E),
     /// The row's value is no encoded `KeyValue`.
-    #[error("revision {main}/{sub} of the key bucket holds no key-value message")]
+    #[error("revision {main}/{sub} in the key bucket is not a valid KeyValue message")]
     Damaged {
         /// Its main revision.
         main: i64,
@@ -39,7 +39,7 @@ pub enum RestoreError<E> {
         sub: i64,
     },
     /// The row does not come after the one before it.
-    #[error("revision {main}/{sub} of the key bucket is out of order")]
+    #[error("revision {main}/{sub} in the key bucket is out of order")]
     Disordered {
         /// Its main revision.
         main: i64,
@@ -59,7 +59,12 @@ impl Store {
         scheduled: Option<Revision>,
         finished: Option<Revision>,
     ) -> Result<Restored, RestoreError<E>> {
-        Self::restore_from(&Source::new("the image", None), rows, scheduled, finished)
+        Self::restore_from(
+            &Source::new("the checkpoint", None),
+            rows,
+            scheduled,
+            finished,
+        )
     }
 
     /// The same of rows that lie in this file.

@@ -109,13 +109,15 @@ impl Node {
                 })
             }
             eraftpb::EntryType::EntryConfChange => {
-                let change: raftpb::ConfChange = decode(consensus::change_in(entry))
-                    .map_err(|error| fail(format!("it is not a conf change: {error}")))?;
+                let change: raftpb::ConfChange =
+                    decode(consensus::change_in(entry)).map_err(|error| {
+                        fail(format!("the entry is not a valid conf change: {error}"))
+                    })?;
                 self.apply_conf_change(change).map_err(fail)
             }
-            eraftpb::EntryType::EntryConfChangeV2 => {
-                Err(fail("joint configurations are not part of etcd".into()))
-            }
+            eraftpb::EntryType::EntryConfChangeV2 => Err(fail(
+                "the entry is a ConfChangeV2 (joint consensus), which etcd does not use".into(),
+            )),
         }
     }
 

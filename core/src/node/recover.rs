@@ -55,8 +55,8 @@ impl LogContents {
     pub(crate) fn check_against(&self, applied: Index) -> Result<(), RecoverError> {
         if applied < self.snapshot_index {
             return Err(RecoverError::Mismatch(format!(
-                "the log begins after index {}, but snap/db ends at index {}; restore snap/db from a backup, or remove \
-                 the data directory and add the member anew",
+                "the WAL starts after index {}, but snap/db ends at index {}; restore snap/db from \
+                 a backup, or remove this member and add it again with an empty data directory",
                 self.snapshot_index.0, applied.0
             )));
         }
@@ -67,12 +67,12 @@ impl LogContents {
         let commit = self.hard_state.commit;
         if commit > last {
             return Err(RecoverError::Mismatch(format!(
-                "entries up to index {commit} are committed, but the log ends at index {last}"
+                "entries up to index {commit} are committed, but the WAL ends at index {last}"
             )));
         }
         if commit < self.snapshot_index.0 {
             return Err(RecoverError::Mismatch(format!(
-                "the log says that index {} is in a snapshot, but only {commit} is committed",
+                "the WAL records a snapshot at index {}, but its commit index is only {commit}",
                 self.snapshot_index.0
             )));
         }

@@ -126,12 +126,19 @@ impl Replay {
                 }
             }
             Ok(EntryType::EntryConfChange) => {
-                let change = ConfChange::decode(entry.payload())
-                    .map_err(|error| fail(format!("it is not a conf change: {error}")))?;
+                let change = ConfChange::decode(entry.payload()).map_err(|error| {
+                    fail(format!("the entry is not a valid conf change: {error}"))
+                })?;
                 // One that does not fit changes nothing, here as in the node.
                 let _ = self.state.membership.apply(&change, self.learners_max);
             }
-            _ => return Err(fail("joint configurations are not part of etcd".to_owned()).into()),
+            _ => {
+                return Err(fail(
+                    "the entry is a ConfChangeV2 (joint consensus), which etcd does not use"
+                        .to_owned(),
+                )
+                .into());
+            }
         }
         // The rows of an image belong to all of a compaction, or to nothing of it.
         while self.state.store.is_compacting() {

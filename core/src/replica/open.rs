@@ -84,8 +84,8 @@ pub enum OpenError {
     Recover(#[from] RecoverError),
     /// There is an image, but no log.
     #[error(
-        "{DATABASE} is there, but member/wal holds no log, so nobody knows which member this is; restore the log, or \
-         move the data directory away to start anew"
+        "{DATABASE} exists, but member/wal has no WAL, so the member ID is unknown; restore the \
+         WAL, or move the data directory away to start with an empty one"
     )]
     ImageWithoutLog,
 }

@@ -19,10 +19,11 @@ pub enum WalError {
 /// A place in the log that is not what was written.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{path} is damaged at offset {offset}: expected {expected}, found {found}. Nothing was changed. This is not the \
-     trace of a power loss, and entries that were acknowledged may be missing, so the member does not start. If the \
-     cluster has a quorum without it, remove this member and add it again with an empty data directory; if not, \
-     restore the file from a copy of this disk, or the cluster from a snapshot"
+    "{path} is damaged at offset {offset}: expected {expected}, found {found}. This is not a torn \
+     write from a power loss. Acknowledged entries may be missing, so the member will not start. \
+     No file was modified. If the cluster has a quorum without it, remove this member and \
+     add it again with an empty data directory. Otherwise restore the file from a copy of this \
+     disk, or restore the cluster from a snapshot"
 )]
 pub struct Damage {
     /// The segment.

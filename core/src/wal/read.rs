@@ -76,8 +76,10 @@ fn read_span<F: DiskFile>(
             return Ok(());
         }
     }
-    let expected = format!("the frames up to entry {}", span.last.0);
-    let fault = entries.fault.unwrap_or(Fault::new(expected, "no frame"));
+    let expected = format!("frames up to entry {}", span.last.0);
+    let fault = entries
+        .fault
+        .unwrap_or(Fault::new(expected, "no further frame"));
     Err(fault.at(&segment.path, entries.offset as u64))
 }
 

@@ -238,14 +238,14 @@ impl Fault {
 /// chain is not known yet: before the first seed). Answers the content and the chain's next value.
 pub(super) fn decode(bytes: Bytes, checksum: Option<u32>) -> Result<(Content, u32), Fault> {
     let record = walpb::Record::decode(bytes)
-        .map_err(|error| Fault::new("a record", format!("bytes that do not decode: {error}")))?;
+        .map_err(|error| Fault::new("a record", format!("undecodable bytes: {error}")))?;
     if record.r#type == walpb::Record::CRC {
         return decode_seed(&record, checksum);
     }
     let data = record.data.unwrap_or_default();
     let Some(checksum) = checksum else {
         return Err(Fault::new(
-            "a checksum seed",
+            "a CRC record",
             format!("a record of type {}", record.r#type),
         ));
     };
@@ -273,12 +273,15 @@ pub(super) fn decode(bytes: Bytes, checksum: Option<u32>) -> Result<(Content, u3
 
 fn decode_seed(record: &walpb::Record, checksum: Option<u32>) -> Result<(Content, u32), Fault> {
     if record.data.is_some() {
-        return Err(Fault::new("a checksum seed", "one that carries data"));
+        return Err(Fault::new(
+            "a CRC record without data",
+            "a CRC record with data",
+        ));
     }
     match checksum {
         Some(checksum) if checksum != record.crc => Err(Fault::new(
-            format!("checksum seed {checksum:08x}"),
-            format!("checksum seed {:08x}", record.crc),
+            format!("a CRC record with checksum {checksum:08x}"),
+            format!("checksum {:08x}", record.crc),
         )),
         _ => Ok((Content::Seed(record.crc), record.crc)),
     }
@@ -298,7 +301,7 @@ fn decode_entry(data: Bytes) -> Result<Entry, Fault> {
     if kind != EntryType::EntryNormal && entry.data.is_none() {
         return Err(Fault::new(
             "a conf change",
-            format!("none in entry {}", entry.index),
+            format!("no data in entry {}", entry.index),
         ));
     }
     Ok(entry)
@@ -320,7 +323,7 @@ fn decode_snapshot(data: &[u8]) -> Result<walpb::Snapshot, Fault> {
     let snapshot = walpb::Snapshot::decode(data)
         .map_err(|error| Fault::new("a snapshot record", error.to_string()))?;
     if data.is_empty() {
-        return Err(Fault::new("a snapshot record", "an empty one"));
+        return Err(Fault::new("a snapshot record", "an empty record"));
     }
     Ok(snapshot)
 }

@@ -178,8 +178,8 @@ fn open_segments<D: Disk>(
     for (sequence, first) in names {
         let path = options.path(&segment::name(sequence, first));
         if let Some(before) = segments.last().filter(|before| before.sequence == sequence) {
-            let expected = format!("no other segment with the number of {}", before.path);
-            return Err(Fault::new(expected, "this one").at(&path, 0));
+            let expected = format!("a sequence number different from that of {}", before.path);
+            return Err(Fault::new(expected, "a duplicate").at(&path, 0));
         }
         let file = disk.open(&path)?;
         segments.push(Segment {
@@ -200,7 +200,7 @@ fn is_gap<F>(before: &Segment<F>, after: &Segment<F>) -> bool {
 
 fn missing_segment<F>(before: &Segment<F>, after: &Segment<F>) -> WalError {
     let expected = format!("segment {:016x} after {}", before.sequence + 1, before.path);
-    Fault::new(expected, "this one").at(&after.path, 0)
+    Fault::new(expected, "a gap in the sequence numbers").at(&after.path, 0)
 }
 
 /// The error to report if the WAL begins later than any of its snapshot records allows.
@@ -208,7 +208,7 @@ fn missing_head<F>(scan: &Scan, oldest: &Segment<F>) -> Option<WalError> {
     let before = oldest.sequence.checked_sub(1)?;
     let mut records = scan.snapshots.iter();
     let is_covered = records.any(|record| Index(record.index).next() >= oldest.first);
-    let expected = format!("segment {before:016x} before this one, since no checkpoint covers it");
+    let expected = format!("the preceding segment {before:016x}, which no checkpoint covers");
     (!is_covered).then(|| Fault::new(expected, "no such file").at(&oldest.path, 0))
 }
 

@@ -100,7 +100,7 @@ impl Scan {
         let fault = match end {
             End::Damaged(fault) => return Err(fault.at(path, offset as u64)),
             _ if frames < HEAD_FRAMES => {
-                Fault::new("the head of a segment", "the end of its content")
+                Fault::new("a complete segment header", "the end of the data")
             }
             End::Clean if is_whole => {
                 return Ok(Tail {
@@ -108,7 +108,7 @@ impl Scan {
                     torn: None,
                 });
             }
-            End::Clean => Fault::new("a frame, since others follow", "a length of zero"),
+            End::Clean => Fault::new("a frame (more data follows)", "a frame length of zero"),
             End::Torn(fault) => fault,
         };
         if !is_last || frames < HEAD_FRAMES {
@@ -116,7 +116,7 @@ impl Scan {
         }
         if let Some(seed) = find_seed(bytes, offset) {
             let found = format!(
-                "{}, though the seed at {seed} shows that it had been synced",
+                "{} (the CRC record at offset {seed} proves that this data had been fsynced)",
                 fault.found
             );
             return Err(Fault { found, ..fault }.at(path, offset as u64));
@@ -149,11 +149,11 @@ impl Scan {
             let (record, next) = match frame::read(bytes, offset) {
                 Place::End => break End::Clean,
                 Place::CutShort => {
-                    break End::Torn(Fault::new("a whole frame", "the end of the file"));
+                    break End::Torn(Fault::new("a complete frame", "the end of the file"));
                 }
                 Place::Malformed(word) => {
                     let word = format!("{:016x}", word.swap_bytes());
-                    let fault = Fault::new("a length word", word);
+                    let fault = Fault::new("a valid frame length", word);
                     // A record is never empty.
                     let is_cut = frame::is_cut_before(bytes, offset + frame::LENGTH_BYTES + 1);
                     break if is_cut {
@@ -205,8 +205,18 @@ impl Scan {
     ) -> Result<(), Fault> {
         match (frames, &content) {
             (0, Content::Seed(_)) | (1, Content::Metadata(_)) | (HEAD_FRAMES.., _) => {}
-            (0, _) => return Err(Fault::new("a checksum seed at the head", "another record")),
-            _ => return Err(Fault::new("metadata at the head", "another record")),
+            (0, _) => {
+                return Err(Fault::new(
+                    "a CRC record at the start of the segment",
+                    "a different record type",
+                ));
+            }
+            _ => {
+                return Err(Fault::new(
+                    "a metadata record in the segment header",
+                    "a different record type",
+                ));
+            }
         }
         self.last = Some(position);
         match content {
@@ -214,8 +224,8 @@ impl Scan {
             Content::Metadata(metadata) => match &self.metadata {
                 Some(first) if *first != metadata => {
                     return Err(Fault::new(
-                        "the metadata of the first segment",
-                        "the log of another member",
+                        "the same metadata as in the first segment",
+                        "metadata of another member",
                     ));
                 }
                 _ => self.metadata = Some(metadata),
@@ -266,7 +276,7 @@ impl Scan {
         if state.term < before.term || state.commit < before.commit {
             return Err(Fault::new(
                 format!(
-                    "a hard state not behind term {} and commit index {}",
+                    "a hard state with at least term {} and commit index {}",
                     before.term, before.commit
                 ),
                 format!("term {} and commit index {}", state.term, state.commit),
@@ -338,11 +348,8 @@ impl Scan {
         let replaced = self.log.term(index).filter(|&replaced| replaced != term);
         if let Some(replaced) = replaced.filter(|_| index.0 <= self.hard_state.commit) {
             return Err(Fault::new(
-                format!(
-                    "no entry in place of the committed entry {} of term {}",
-                    index.0, replaced.0
-                ),
-                format!("one of term {}", term.0),
+                format!("committed entry {} to keep term {}", index.0, replaced.0),
+                format!("a conflicting entry with term {}", term.0),
             ));
         }
         self.log
@@ -350,7 +357,7 @@ impl Scan {
             .map_err(|misplaced| match misplaced {
                 Misplaced::Gap(last) => Fault::new(
                     format!("entry {}", last.next().0),
-                    format!("entry {}, with those between missing", index.0),
+                    format!("entry {} (the entries in between are missing)", index.0),
                 ),
                 Misplaced::TermGoesBack(before) => Fault::new(
                     format!("entry {} with a term of at least {}", index.0, before.0),

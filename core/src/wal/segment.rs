@@ -57,7 +57,10 @@ impl<F: DiskFile> Segment<F> {
             operation: "read",
             path: self.path.clone(),
             kind: DiskErrorKind::Failed,
-            message: format!("{} bytes were written, {found} are left", self.length),
+            message: format!(
+                "the file was truncated: {} bytes were written, but only {found} remain",
+                self.length
+            ),
         }
     }
 }

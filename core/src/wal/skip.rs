@@ -111,7 +111,7 @@ fn blank(record: &mut [u8], payload: usize, before: u32, after: u32) -> Result<(
         .filter(|key| record[*key] == PAYLOAD_KEY && payload >= PATCH_BYTES)
         .ok_or_else(|| {
             Fault::new(
-                "an entry that ends with four bytes of content or more",
+                "an entry that ends with a payload of at least 4 bytes",
                 format!("{payload} bytes"),
             )
         })?;

@@ -123,7 +123,7 @@ impl<D: Disk> Wal<D> {
     pub fn create(mut disk: D, options: Options, metadata: Metadata) -> Result<Self, WalError> {
         assert!(
             !super::exists(&disk, &options)?,
-            "{} holds a log",
+            "{} already contains a WAL",
             options.directory
         );
         disk.make_directory(&options.directory)?;
@@ -216,7 +216,7 @@ impl<D: Disk> Wal<D> {
                     .add_entry(Index(entry.index), Term(entry.term), position)
             {
                 panic!(
-                    "entry {} of term {} cannot follow: {misplaced:?}",
+                    "cannot append entry {} of term {} to the WAL: {misplaced:?}",
                     entry.index, entry.term
                 );
             }

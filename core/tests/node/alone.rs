@@ -167,7 +167,7 @@ fn who_was_removed_makes_no_cluster() {
     let last = some_follower(&cluster);
     append_own_removal(&mut cluster, last, true);
     let error = cluster.restart_alone(last).unwrap_err().to_string();
-    assert!(error.contains("is no member of its cluster"), "{error}");
+    assert!(error.contains("was removed from its cluster"), "{error}");
 }
 
 #[test]

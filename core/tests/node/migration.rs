@@ -299,7 +299,7 @@ fn a_v2_write_that_would_be_replayed_is_refused_and_nothing_changes() {
     let mut disk = PROMOTED.disk();
     rewrite(&mut disk, |contents| contents.consistent_index = Index(0));
     let error = refusal(disk);
-    assert!(error.contains("cannot be applied"), "{error}");
+    assert!(error.contains("cannot apply the Raft log entry"), "{error}");
 }
 
 #[test]

@@ -56,13 +56,16 @@ fn an_entry_of_the_v2_api_is_refused_and_nothing_after_it_is_applied() {
     let put = v2("PUT", "/1/foo");
     let wrapped = [vec![1 << 3, 77], field(2, &put)].concat();
     for (data, said) in [
-        (put, "it is not a request"),
+        (put, "the entry is not a valid request"),
         (
             v2("DELETE", "/0/members/1/attributes"),
-            "it is not a request",
+            "the entry is not a valid request",
         ),
-        (v2("PUT", "/0/members/1/version"), "it is not a request"),
-        (wrapped, "request 4d is of a kind that is not known"),
+        (
+            v2("PUT", "/0/members/1/version"),
+            "the entry is not a valid request",
+        ),
+        (wrapped, "request 4d has an unknown type"),
     ] {
         let (mut cluster, index) = restarted_with(data);
         let before = (
@@ -72,9 +75,9 @@ fn an_entry_of_the_v2_api_is_refused_and_nothing_after_it_is_applied() {
         cluster.run_until("it stops", |cluster| cluster.stopped.contains_key(&1));
         let reason = &cluster.stopped[&1];
         for part in [
-            format!("the log entry at index {index} cannot be applied"),
+            format!("cannot apply the Raft log entry at index {index}"),
             said.to_owned(),
-            "let it write a snapshot".to_owned(),
+            "wait until it writes a snapshot".to_owned(),
         ] {
             assert!(reason.contains(&part), "{reason}");
         }

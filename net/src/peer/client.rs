@@ -41,7 +41,7 @@ pub enum CallError {
     #[error("the peer timed out: {0}")]
     Timeout(String),
     /// Any other status.
-    #[error("refused with status {status}: {text}")]
+    #[error("the peer returned status {status}: {text}")]
     Refused {
         /// The status.
         status: StatusCode,
@@ -49,13 +49,13 @@ pub enum CallError {
         text: String,
     },
     /// The answer is not what it should be.
-    #[error("the answer cannot be understood: {0}")]
+    #[error("invalid response from the peer: {0}")]
     Malformed(String),
 }
 
 impl CallError {
     pub(crate) fn timed_out() -> Self {
-        Self::Unreachable("no answer in time".to_owned())
+        Self::Unreachable("timed out waiting for the peer's response".to_owned())
     }
 
     /// The innermost reason is the one that says something.
@@ -124,7 +124,7 @@ impl PeerClient {
             .headers
             .get(&X_CLUSTER_ID)
             .and_then(|value| parse_hex(value.to_str().ok()?));
-        let cluster = cluster.ok_or_else(|| CallError::malformed("no cluster id"))?;
+        let cluster = cluster.ok_or_else(|| CallError::malformed("missing cluster ID header"))?;
         let members = json::read_members(&answer.body).map_err(CallError::malformed)?;
         Ok((ClusterId(cluster), members))
     }
@@ -318,7 +318,7 @@ pub(crate) async fn call(
     let body = collect(body, answer_bytes_max)
         .await
         .map_err(|error| match error {
-            CollectError::TooLarge => CallError::malformed("it is too large"),
+            CollectError::TooLarge => CallError::malformed("the body is too large"),
             CollectError::Stalled => CallError::timed_out(),
             CollectError::Broken(text) => CallError::Unreachable(text),
         })?;

@@ -90,19 +90,19 @@ pub enum DecodeError {
     #[error("a frame of {0} entries exceeds the limit")]
     TooManyEntries(u64),
     /// Not a kind of msgapp frame.
-    #[error("unknown kind {0} of frame in the msgapp stream")]
+    #[error("unknown frame type {0} in the msgapp stream")]
     UnknownKind(u8),
     /// A delta before any full frame.
-    #[error("a delta frame before the first full frame")]
+    #[error("received a delta frame before the first full frame")]
     DeltaFirst,
     /// Indexes past the end of numbers.
     #[error("the index of an entry overflows")]
     IndexOverflow,
     /// Something other than an append in the msgapp stream.
-    #[error("a message of type {0} in the msgapp stream")]
+    #[error("unexpected message type {0} in the msgapp stream")]
     NotAnAppend(i32),
     /// Not protobuf.
-    #[error("message does not unmarshal: {0}")]
+    #[error("cannot unmarshal the message: {0}")]
     Protobuf(#[from] ReadError),
 }
 

@@ -53,7 +53,7 @@ const UNIX: [&str; 2] = ["unix", "unixs"];
 #[derive(Debug, Error)]
 pub enum EndpointError {
     /// Not a URL.
-    #[error("peer URL {url:?} does not parse: {reason}")]
+    #[error("invalid peer URL {url:?}: {reason}")]
     Malformed {
         /// What was given.
         url: String,
@@ -86,7 +86,7 @@ impl Endpoint {
             };
             let path = Url::parse(url).map_or_else(|_| bare(), |url| url.address());
             let endpoint = Self::unix(scheme, &path);
-            return endpoint.ok_or_else(|| malformed("no path of a socket".to_owned()));
+            return endpoint.ok_or_else(|| malformed("missing socket path".to_owned()));
         }
         // Older members' lists may hold one that ends so.
         let bare = url.strip_suffix('/');
@@ -101,7 +101,7 @@ impl Endpoint {
             })?;
         let scheme = read.scheme.as_str();
         if read.host.is_empty() {
-            return Err(malformed("no host".to_owned()));
+            return Err(malformed("missing host".to_owned()));
         }
         let port = match read.port {
             // As for any URL without a port.
@@ -267,7 +267,9 @@ async fn secure(wire: &Wire, uri: &Uri, stream: Stream) -> io::Result<Secured> {
     stream.set_nodelay(true)?;
     match &wire.tls {
         Some(tls) => tls.connect(name, stream).await,
-        None => Err(io::Error::other("there are no settings of TLS for peers")),
+        None => Err(io::Error::other(
+            "the peer URL requires TLS, but peer TLS is not configured",
+        )),
     }
 }
 
@@ -348,7 +350,7 @@ impl Connection {
         deadline.as_mut().poll(cx).map(|()| {
             Err(io::Error::new(
                 io::ErrorKind::TimedOut,
-                "the peer does not read",
+                "write timed out: the peer is not reading",
             ))
         })
     }
@@ -506,7 +508,10 @@ mod tests {
         };
         let dialled = tower::Service::call(&mut connector, endpoint.uri("/")).await;
         let error = dialled.expect_err("there is no TLS").to_string();
-        assert_eq!(error, "there are no settings of TLS for peers");
+        assert_eq!(
+            error,
+            "the peer URL requires TLS, but peer TLS is not configured"
+        );
     }
 
     #[test]

@@ -90,8 +90,9 @@ impl Link {
         if claims.claim(process, Instant::now()) {
             error!(
                 peer = %format_args!("{:x}", member.0),
-                "two processes run with the data of one member: its data directory was copied. Acknowledged writes may \
-                 be lost; end the copy, remove its data, and let it join as a new member"
+                "two processes are using the same member ID, so a data directory was copied. \
+                 Acknowledged writes may be lost. Stop the copy, delete its data directory, and \
+                 add it as a new member"
             );
         }
     }

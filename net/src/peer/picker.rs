@@ -22,8 +22,9 @@ struct Picked {
 impl EndpointPicker {
     /// Uses these from now on; what does not parse is left out, with a warning.
     pub(super) fn replace<'a>(&self, urls: impl Iterator<Item = &'a str>) {
-        let parsed = urls
-            .map(|url| Endpoint::parse(url).inspect_err(|error| warn!(%error, "ignored peer URL")));
+        let parsed = urls.map(|url| {
+            Endpoint::parse(url).inspect_err(|error| warn!(%error, "ignored invalid peer URL"))
+        });
         *self.lock() = Picked {
             endpoints: parsed.filter_map(Result::ok).collect(),
             current: 0,

@@ -167,7 +167,7 @@ impl Reader {
         let before = buffer.len();
         let mut next = timeout(self.shared.wire.read_timeout, body.frame())
             .await
-            .map_err(|_| "no heartbeat arrived".to_owned())?;
+            .map_err(|_| "timed out waiting for a heartbeat from the peer".to_owned())?;
         loop {
             let frame: Frame<Bytes> = match next {
                 None => return Err("the peer closed the stream".to_owned()),

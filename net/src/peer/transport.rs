@@ -394,7 +394,11 @@ impl Transport {
             return;
         };
         peers.remotes.insert(from, remote);
-        info!(peer = %format_args!("{:x}", from.0), urls, "added remote that is not a member yet");
+        info!(
+            peer = %format_args!("{:x}", from.0),
+            urls,
+            "added remote peer that is not yet a known member"
+        );
     }
 
     fn lock(&self) -> MutexGuard<'_, Peers> {

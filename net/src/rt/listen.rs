@@ -42,7 +42,12 @@ fn resolve(host_port: &str) -> io::Result<SocketAddr> {
         _ => host_port.to_socket_addrs()?,
     };
     let address = addresses.map(canonical).min_by_key(SocketAddr::is_ipv6);
-    address.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "the name has no address"))
+    address.ok_or_else(|| {
+        io::Error::new(
+            io::ErrorKind::NotFound,
+            "the host name does not resolve to any address",
+        )
+    })
 }
 
 fn listen_with<T>(

@@ -74,7 +74,7 @@ impl<T> Reloaded<T> {
                     now.error = None;
                 }
                 Err(error) => {
-                    tracing::warn!(error = %error, "cannot use a changed file of TLS");
+                    tracing::warn!(error = %error, "cannot reload a changed TLS file");
                     now.error = Some(Arc::new(error));
                 }
             }
@@ -114,7 +114,7 @@ pub(super) fn read_pair(
 pub(super) fn read_authorities(path: &Path) -> Result<Roots, TlsError> {
     let certificates = pem::authorities(&read(path)?).map_err(|words| wrong(path, words))?;
     let mut roots = Roots::default();
-    let mut problem = "there is no certificate in it".to_owned();
+    let mut problem = "the file contains no certificate".to_owned();
     for certificate in certificates {
         if let Err(error) = roots.add(certificate) {
             problem = format!("x509: {}", words::of_certificate(&error));

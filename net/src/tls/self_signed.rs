@@ -38,7 +38,10 @@ pub fn certificate(directory: &Path, hosts: &[String], years: u64) -> Result<Tls
         match files::read_pair(&files, &provider) {
             Ok(_) => return Ok(settings(&files)),
             Err(error) => {
-                warn!(error = %error, "the generated certificate cannot be used; making another one");
+                warn!(
+                    error = %error,
+                    "the existing self-signed certificate is unusable; generating a new one"
+                );
             }
         }
     }

@@ -102,7 +102,7 @@ pub(super) fn provider(info: &TlsInfo) -> Result<Arc<CryptoProvider>, TlsError> 
         match OFFERED.iter().find(|(offered, _)| offered == name) {
             Some((_, suite)) => named.push(*suite),
             None if LEFT_OUT.contains(&name.as_str()) => {
-                warn!(cipher_suite = %name, "this TLS cipher suite is not offered here; ignoring it");
+                warn!(cipher_suite = %name, "ignoring unsupported TLS cipher suite");
             }
             None => {
                 return Err(TlsError::Settings(format!(
@@ -113,7 +113,7 @@ pub(super) fn provider(info: &TlsInfo) -> Result<Arc<CryptoProvider>, TlsError> 
     }
     if named.is_empty() {
         return Err(TlsError::Settings(format!(
-            "none of the TLS cipher suites {} is offered here",
+            "none of the TLS cipher suites {} is supported",
             super::info::quoted(&info.cipher_suites)
         )));
     }

@@ -91,10 +91,9 @@ impl Image {
         let place = self.place_of(meta.freelist);
         for page in free {
             if !(2..meta.high_water).contains(&page) {
-                return Err(place.damaged(
-                    PAGE_HEADER,
-                    format!("free page {page} is outside the image"),
-                ));
+                return Err(
+                    place.damaged(PAGE_HEADER, format!("free page {page} is outside the file"))
+                );
             }
             pages.claim(page, 0, &place)?;
         }
@@ -124,7 +123,7 @@ impl Image {
         }
         let overflow = u64::from(u32_at(header, 12));
         if overflow >= self.meta.high_water - id {
-            return Err(place.damaged(12, "the freelist reaches beyond the high water mark"));
+            return Err(place.damaged(12, "the freelist extends past the high water mark"));
         }
         pages.claim(id, overflow, &place)?;
         let length = (usize::try_from(overflow).expect("inside the image") + 1) * size;

@@ -103,13 +103,13 @@ impl Meta {
     /// The meta in these bytes (without the page header), or why there is none.
     fn decode(bytes: &[u8]) -> Result<Self, &'static str> {
         if bytes.len() < META_BYTES {
-            return Err("no room for a meta page");
+            return Err("too short for a meta page");
         }
         if page::u32_at(bytes, 0) != Self::MAGIC {
-            return Err("no magic number");
+            return Err("invalid magic number");
         }
         if page::u32_at(bytes, 4) != Self::VERSION {
-            return Err("not format version 2");
+            return Err("unsupported format version, expected 2");
         }
         if page::u64_at(bytes, 56) != fnv1a(&bytes[..56]) {
             return Err("the checksum does not match");

@@ -108,14 +108,14 @@ impl Page {
         let header = &image[start..start + PAGE_HEADER];
         let found = u64_at(header, 0);
         if found != id {
-            return Err(place.damaged(0, format!("the header names page {found}, expected {id}")));
+            return Err(place.damaged(0, format!("the page header has ID {found}, expected {id}")));
         }
         let overflow = u64::from(u32_at(header, 12));
         if overflow >= high_water - id {
             return Err(place.damaged(
                 12,
                 format!(
-                    "{overflow} overflow pages reach beyond page {}",
+                    "{overflow} overflow pages extend past page {}",
                     high_water - 1
                 ),
             ));
@@ -130,7 +130,7 @@ impl Page {
             return Err(place.damaged(
                 0,
                 format!(
-                    "an inline bucket of {} bytes, expected at least 32",
+                    "inline bucket has {} bytes, expected at least 32",
                     value.len()
                 ),
             ));
@@ -221,7 +221,8 @@ impl Page {
         let first = PAGE_HEADER + self.count * ELEMENT;
         if start < first as u64 || end > self.bytes.len() as u64 {
             let problem = format!(
-                "content at {start} to {end} of the page, expected within {first} to {}",
+                "element data spans bytes {start} to {end} of the page, outside the valid range \
+                 {first} to {}",
                 self.bytes.len()
             );
             return Err(self.place.damaged(at, problem));
@@ -232,7 +233,7 @@ impl Page {
 
     fn key(&self, at: usize, range: Range<usize>) -> Result<Bytes, ImageError> {
         if range.is_empty() {
-            return Err(self.place.damaged(at, "a key of no bytes"));
+            return Err(self.place.damaged(at, "empty key"));
         }
         Ok(self.bytes.slice(range))
     }

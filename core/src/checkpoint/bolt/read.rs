@@ -87,7 +87,7 @@ impl Image {
         if in_use.is_none_or(|length| length > bytes.len() as u64) {
             let (pages, size) = (meta.high_water, meta.page_size);
             let problem = format!(
-                "{} bytes, expected at least {pages} pages of {size} bytes",
+                "the file has {} bytes, expected at least {pages} pages of {size} bytes",
                 bytes.len()
             );
             return Err(place.damaged(0, problem));
@@ -96,7 +96,7 @@ impl Image {
             let stored = what == "root" || page != NO_FREELIST;
             if stored && !(FIRST_PAGE..meta.high_water).contains(&page) {
                 let problem = format!(
-                    "{what} page {page}, expected {FIRST_PAGE} to below {}",
+                    "{what} page is {page}, expected at least {FIRST_PAGE} and less than {}",
                     meta.high_water
                 );
                 return Err(place.damaged(0, problem));
@@ -188,7 +188,7 @@ fn meta_at(bytes: &Bytes, page: usize) -> Result<Meta, &'static str> {
     Meta::decode(
         bytes
             .get(start..start + META_BYTES)
-            .ok_or("beyond the end")?,
+            .ok_or("past the end of the file")?,
     )
 }
 
@@ -274,7 +274,7 @@ impl Bucket {
             return Err(place.damaged(
                 0,
                 format!(
-                    "a bucket's value of {} bytes, expected at least 16",
+                    "bucket value has {} bytes, expected at least 16",
                     value.len()
                 ),
             ));
@@ -330,7 +330,7 @@ impl Items {
         if element.key <= self.last {
             return Err(frame.page.place.damaged(
                 PAGE_HEADER,
-                format!("item {index} does not follow the key before it"),
+                format!("the key of item {index} is out of order"),
             ));
         }
         self.last = element.key.clone();
@@ -364,7 +364,7 @@ impl Items {
         if upper.as_ref().is_some_and(|upper| *upper <= lower) {
             return Err(place.damaged(
                 PAGE_HEADER,
-                format!("child {} does not follow the key before it", index + 1),
+                format!("the key of child {} is out of order", index + 1),
             ));
         }
         self.enter(child, &place, lower, upper)
@@ -378,7 +378,7 @@ impl Items {
         upper: Option<Bytes>,
     ) -> Result<(), ImageError> {
         if self.stack.len() == DEPTH_MAX {
-            return Err(parent.damaged(0, format!("a tree deeper than {DEPTH_MAX} pages")));
+            return Err(parent.damaged(0, format!("the tree is more than {DEPTH_MAX} levels deep")));
         }
         let meta = &self.image.meta;
         let page = Page::open(
@@ -390,10 +390,9 @@ impl Items {
         )?;
         let is_empty_root = self.stack.is_empty() && page.kind == Kind::Leaf;
         if page.count == 0 && !is_empty_root {
-            return Err(page.place.damaged(
-                10,
-                "a page without elements that is not an empty bucket's root",
-            ));
+            return Err(page
+                .place
+                .damaged(10, "empty page that is not the root of an empty bucket"));
         }
         if let Some(visited) = &mut self.visited {
             visited.claim(id, page.overflow, &page.place)?;
@@ -412,7 +411,7 @@ impl Frame {
     fn check_key(&self, index: usize, key: &Bytes) -> Result<(), ImageError> {
         if *key < self.lower || self.upper.as_ref().is_some_and(|upper| key >= upper) {
             let problem =
-                format!("the key of element {index} is outside the bounds that the parent gives");
+                format!("the key of element {index} is outside the key range of its parent page");
             return Err(self.page.place.damaged(PAGE_HEADER, problem));
         }
         Ok(())

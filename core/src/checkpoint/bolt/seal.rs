@@ -56,7 +56,10 @@ impl Image {
             let meta = self.bytes.get(at..at + META_BYTES).unwrap_or_default();
             let is_whole = Meta::decode(meta).is_ok_and(|meta| meta.txid == txid);
             if !is_whole {
-                return Err(changed(page as u64, "a meta page is not as it was written"));
+                return Err(changed(
+                    page as u64,
+                    "a meta page was modified after the file was written",
+                ));
             }
         }
         let length = usize::try_from(self.length()).expect("the image is in memory");
@@ -68,7 +71,10 @@ impl Image {
         let sum = sum.finalize();
         let expected = Seal { sum }.encode();
         if seals.iter().any(|seal| *seal != expected) {
-            return Err(changed(0, "the pages are not as they were written"));
+            return Err(changed(
+                0,
+                "checksum mismatch: the data pages were modified after the file was written",
+            ));
         }
         Ok(())
     }

@@ -222,7 +222,8 @@ fn one_damaged_meta_page_is_no_loss() {
     let error = read(&bytes).unwrap_err().to_string();
     assert_eq!(
         error,
-        "database image is damaged: page 0, offset 0: no valid meta page; page 0: not format version 2; page 1: not found"
+        "database file is damaged: page 0, offset 0: no valid meta page; \
+         page 0: unsupported format version, expected 2; page 1: not found"
     );
 }
 
@@ -297,7 +298,7 @@ fn branch_that_points_to_itself_ends() {
         read(&bytes)
             .unwrap_err()
             .to_string()
-            .contains("deeper than 40")
+            .contains("more than 40 levels deep")
     );
     assert!(
         check(&bytes)
@@ -317,7 +318,7 @@ fn child_that_two_branches_share_is_found() {
     );
     let error = read(&bytes).unwrap_err().to_string();
     assert!(
-        error.contains("bucket \"bucket\"") && error.contains("outside the bounds"),
+        error.contains("bucket \"bucket\"") && error.contains("outside the key range"),
         "{error}"
     );
     assert!(

@@ -121,9 +121,9 @@ fn check_key(key: &[u8]) -> Result<(), DiskError> {
     if key.is_empty() {
         return Err(DiskError {
             operation: "write",
-            path: "database image".to_owned(),
+            path: "database file".to_owned(),
             kind: DiskErrorKind::Failed,
-            message: "a key of no bytes".to_owned(),
+            message: "empty key".to_owned(),
         });
     }
     Ok(())

@@ -166,7 +166,8 @@ pub(crate) fn row(key: &[u8], key_value: Bytes) -> Result<Row, ImageError> {
         return Err(ImageError::record(
             bucket::KEY,
             key,
-            "expected 8 bytes, '_', 8 bytes, and 't' for a tombstone",
+            "invalid revision key: expected 8 bytes, '_', 8 bytes, and an optional 't' for a \
+             tombstone",
         ));
     }
     let number = |range: std::ops::Range<usize>| {
@@ -174,7 +175,11 @@ pub(crate) fn row(key: &[u8], key_value: Bytes) -> Result<Row, ImageError> {
     };
     let (main, sub) = (number(0..8), number(9..17));
     if main < 0 || sub < 0 {
-        return Err(ImageError::record(bucket::KEY, key, "a negative revision"));
+        return Err(ImageError::record(
+            bucket::KEY,
+            key,
+            "the revision is negative",
+        ));
     }
     Ok(Row {
         main,
@@ -186,7 +191,7 @@ pub(crate) fn row(key: &[u8], key_value: Bytes) -> Result<Row, ImageError> {
 
 fn compact_revision(key: &[u8], value: &[u8]) -> Result<Revision, ImageError> {
     let row = row(value, Bytes::new())
-        .map_err(|_| ImageError::record(bucket::META, key, "the value is no revision"))?;
+        .map_err(|_| ImageError::record(bucket::META, key, "the value is not a revision"))?;
     Ok(Revision(row.main))
 }
 
@@ -201,7 +206,7 @@ fn id(bucket: &'static str, key: &[u8]) -> Result<MemberId, ImageError> {
     let number = text.and_then(|text| u64::from_str_radix(text, 16).ok());
     let id = number
         .filter(|id| hex(*id) == key)
-        .ok_or_else(|| ImageError::record(bucket, key, "expected an id in hexadecimal"))?;
+        .ok_or_else(|| ImageError::record(bucket, key, "expected a hexadecimal member ID"))?;
     Ok(MemberId(id))
 }
 
@@ -222,7 +227,7 @@ fn messages<M: Fields>(
 fn named(bucket: &'static str, key: &[u8], name: &[u8]) -> Result<(), ImageError> {
     if key != name {
         let problem = format!(
-            "the record belongs to {:?}",
+            "the record's name or ID is {:?}, which does not match its key",
             name.escape_ascii().to_string()
         );
         return Err(ImageError::record(bucket, key, problem));
@@ -251,7 +256,11 @@ fn pairs(
 }
 
 fn nested(name: &'static str, inner: &Bucket) -> ImageError {
-    ImageError::record(name, inner.name(), "a bucket, expected a pair")
+    ImageError::record(
+        name,
+        inner.name(),
+        "expected a key-value pair, found a nested bucket",
+    )
 }
 
 fn message<M: Fields>(bucket: &'static str, key: &[u8], bytes: &Bytes) -> Result<M, ImageError> {
@@ -271,7 +280,7 @@ fn json<T: DeserializeOwned>(
 
 fn text(bucket: &'static str, key: &[u8], value: &[u8]) -> Result<String, ImageError> {
     String::from_utf8(value.to_vec())
-        .map_err(|_| ImageError::record(bucket, key, "the value is no text"))
+        .map_err(|_| ImageError::record(bucket, key, "the value is not valid UTF-8"))
 }
 
 fn number(bucket: &'static str, key: &[u8], value: &[u8]) -> Result<u64, ImageError> {
@@ -279,7 +288,10 @@ fn number(bucket: &'static str, key: &[u8], value: &[u8]) -> Result<u64, ImageEr
         ImageError::record(
             bucket,
             key,
-            format!("a number of {} bytes, expected 8", value.len()),
+            format!(
+                "the value has {} bytes, expected an 8-byte integer",
+                value.len()
+            ),
         )
     })?;
     Ok(u64::from_be_bytes(bytes))

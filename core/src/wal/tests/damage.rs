@@ -221,7 +221,7 @@ fn damage_names_the_file_the_place_and_the_cure() {
         &log.files[1].0[..],
         " at offset ",
         "expected checksum ",
-        "Nothing was changed",
+        "No file was modified",
         "remove this member",
     ] {
         assert!(error.contains(part), "{part}: {error}");
@@ -277,7 +277,7 @@ fn a_hole_is_torn_before_the_sync_and_damage_after_it() {
         let Err(WalError::Damaged(damage)) = reopen(&rotten, 8192) else {
             panic!("accepted")
         };
-        assert!(damage.found.contains("had been synced"), "{damage}");
+        assert!(damage.found.contains("had been fsynced"), "{damage}");
         assert_eq!(
             rotten.bytes(&path),
             punched(&disk.bytes(&path)),
@@ -376,7 +376,7 @@ fn a_log_that_contradicts_itself_is_refused() {
     });
     for (disk, expected) in [
         (gap, "entry 2"),
-        (replaced, "no entry in place of the committed"),
+        (replaced, "committed entry 1 to keep term 1"),
         (commit_ahead, "up to the commit index 2"),
     ] {
         let Err(WalError::Damaged(damage)) = reopen(&disk, 4096) else {

@@ -184,5 +184,8 @@ fn a_missing_segment_with_uncommitted_entries_is_refused() {
     }
     disk.remove(&paths(&disk)[0]).unwrap();
     let error = reopen(&disk, SEGMENT_BYTES).err().unwrap().to_string();
-    assert!(error.contains("segment 0000000000000000 before"), "{error}");
+    assert!(
+        error.contains("the preceding segment 0000000000000000,"),
+        "{error}"
+    );
 }

@@ -336,7 +336,7 @@ fn no_log_is_told_from_a_log() {
 }
 
 #[test]
-#[should_panic(expected = "cannot follow")]
+#[should_panic(expected = "cannot append entry")]
 fn a_gap_is_the_callers_bug() {
     let mut wal = create(&TestDisk::default(), 4096);
     let _ = wal.append(&write(vec![entry(1, 2, b"")], None));

@@ -162,7 +162,7 @@ impl<N: LocalNode> Service<N> {
                 accepted = limit.accept(&listener) => accepted,
             };
             if let Err(error) = stream.set_nodelay(true) {
-                debug!(%error, "peer connection ended");
+                debug!(%error, "peer connection closed");
                 continue;
             }
             let service = Arc::clone(&self);
@@ -200,7 +200,7 @@ impl<N: LocalNode> Service<N> {
             .serve_connection(TokioIo::new(half_close.wrap(connection)), handler)
             .await;
         if let Err(error) = served {
-            debug!(%error, "peer connection ended");
+            debug!(%error, "peer connection closed");
         }
     }
 

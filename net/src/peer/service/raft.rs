@@ -162,8 +162,8 @@ impl<N: LocalNode> Service<N> {
         if from == own.member {
             error!(
                 peer = %format_args!("{:x}", from.0),
-                "somebody else claims to be this member: its data directory was copied. End the copy, remove its data, \
-                 and let it join as a new member"
+                "another process is using this member's ID, so the data directory was copied. Stop \
+                 the copy, delete its data directory, and add it as a new member"
             );
         }
         let process = parts.headers.get(&X_PROCESS);
@@ -180,7 +180,7 @@ impl<N: LocalNode> Service<N> {
         }
         let refusal = self.transport.identity().check(&parts.headers).err()?;
         let from = parts.headers.get(&X_SERVER_FROM);
-        warn!(?from, path = parts.uri.path(), %refusal, "refused request of peer");
+        warn!(?from, path = parts.uri.path(), %refusal, "rejected request from peer");
         Some(self.named(text(StatusCode::PRECONDITION_FAILED, &refusal.to_string())))
     }
 

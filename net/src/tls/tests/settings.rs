@@ -80,7 +80,7 @@ fn settings_that_contradict_each_other_have_etcds_words() {
                 cipher_suites: texts(&["TLS_RSA_WITH_RC4_128_SHA"]),
                 ..pair.clone()
             },
-            "none of the TLS cipher suites [\"TLS_RSA_WITH_RC4_128_SHA\"] is offered here",
+            "none of the TLS cipher suites [\"TLS_RSA_WITH_RC4_128_SHA\"] is supported",
         ),
         (pair.clone(), "open c: no such file or directory"),
     ] {

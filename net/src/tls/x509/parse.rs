@@ -110,9 +110,11 @@ impl<'a> Certificate<'a> {
             [] | [0, 0..0x80, ..] => "malformed serial number",
             [0x80..=0xff, ..] => "negative serial number",
             _ if x509.version().0 > X509Version::V3.0 => "invalid version",
-            _ if x509.signature_algorithm != x509.signature => "two signature algorithms",
+            _ if x509.signature_algorithm != x509.signature => {
+                "mismatched inner and outer signature algorithms"
+            }
             _ if attributes.any(|it| decode_string(it.attr_value()).is_none()) => {
-                "subject or issuer with a character that its string type forbids"
+                "invalid character in the subject or issuer"
             }
             _ => return Ok(()),
         };
