@@ -20,7 +20,7 @@ full_disk() { # in a name space of its own, where disks can be mounted
         >"$1/log" 2>&1 &
     member=$!
     trap 'kill $member 2>/dev/null || true' EXIT
-    await "$1/log" "a full image is in the backup"
+    await "$1/log" "uploaded a full snapshot to the backup target"
     value=$(head -c 100000 /dev/urandom | base64 -w 0)
     for key in 1 2 3 4 5; do
         printf %s "$value" | "$binaries/quoratectl" --endpoints "$url" put "key$key"
@@ -28,11 +28,11 @@ full_disk() { # in a name space of its own, where disks can be mounted
     await "$1/log" "No space left on device"
     printf %s "$value" | "$binaries/quoratectl" --endpoints "$url" put key6
     mount -o remount,size=10m "$place"
-    await "$1/log" "the backup can be written again"
+    await "$1/log" "backup uploads are succeeding again"
     kill "$member"
     wait "$member" || true
     "$binaries/quorateutl" backup verify "$place" | tee "$1/verified"
-    grep -q "It holds: 6 keys" "$1/verified"
+    grep -q "Contents: 6 keys" "$1/verified"
 }
 
 await() { # file text

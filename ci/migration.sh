@@ -185,7 +185,7 @@ migrate() {
     [ -z "${FIXTURES:-}" ] || save_fixture
 
     start "$bin/quorate" 1
-    retry grep -q 'recovering from the log' "$work/n1.log"
+    retry grep -q 'recovering from the WAL' "$work/n1.log"
     ctl 1 put alone yes >/dev/null && fail "split brain: one of ${#voters[@]} voters accepted a write"
     stop KILL 1
     start_all "$bin/quorate"

@@ -98,8 +98,8 @@ pub enum BootstrapError {
     AlreadyBootstrapped(MemberId),
     /// The log was begun, but its first entries were never written, and the flags now name another member or cluster.
     #[error(
-        "member/wal was begun for another member or cluster than the flags name, and holds nothing; remove the data \
-         directory to start anew"
+        "member/wal has no entries, but it was created for a different member or cluster than the \
+         flags specify; delete the data directory and start again"
     )]
     BegunForAnother,
     /// The other first members were not found.
@@ -177,7 +177,7 @@ fn tell<D: Disk>(config: &Config, found: &Found<D>) {
             bytes = repair.bytes,
             reason = repair.reason,
             copy = repair.copy.as_deref().unwrap_or_default(),
-            "cut a torn tail off the log"
+            "truncated a torn write at the end of the WAL"
         );
     }
     info!(
@@ -185,7 +185,7 @@ fn tell<D: Disk>(config: &Config, found: &Found<D>) {
         snapshot = found.log.snapshot_index.0,
         commit = found.log.hard_state.commit,
         image_bytes = found.image.as_ref().map_or(0, |image| image.bytes().len()),
-        "recovering from the log"
+        "recovering from the WAL"
     );
     if config.discovery.is_some() {
         warn!("discovery token is ignored since cluster already initialized; valid logs are found");
@@ -199,14 +199,17 @@ async fn begin_again<D: Disk>(
 ) -> Result<Beginning<D>, BootstrapError> {
     let replica = begun.replica;
     let recovered = if config.joins_existing_cluster {
-        info!("nothing had come from the running cluster yet; joining again");
+        info!("the previous attempt to join the cluster received no data; joining again");
         Recovered::joining(lease_config(config))
     } else {
         let (members, own) = founders(config).await?;
         if own != replica.metadata() {
             return Err(BootstrapError::BegunForAnother);
         }
-        warn!("the power went before the first entries were written; founding again");
+        warn!(
+            "the previous bootstrap was interrupted before it wrote any entries; bootstrapping \
+             again"
+        );
         Recovered::fresh(&members, lease_config(config))
     };
     Ok(Beginning::new(recovered, replica))
@@ -267,7 +270,7 @@ pub(crate) fn log_reconciliation(reconciliation: &Reconciliation) {
     for correction in &reconciliation.corrections {
         warn!(
             correction = correction.to_string(),
-            "corrected the membership that etcd stored"
+            "corrected the membership stored by etcd"
         );
     }
     let keys = &reconciliation.dropped_v2_keys;
@@ -275,7 +278,7 @@ pub(crate) fn log_reconciliation(reconciliation: &Reconciliation) {
         warn!(
             count = keys.len(),
             keys = keys[..keys.len().min(V2_KEYS_LOGGED)].join(","),
-            "keys of the v2 API are not migrated; copy them from a backup if they are still needed"
+            "v2 API keys are not migrated; copy them from a backup if you still need them"
         );
     }
 }

@@ -61,7 +61,8 @@ pub(crate) async fn answer_forever(
         let asked = peers.into_iter().map(|member| {
             let (transport, state) = (&transport, &state);
             async move {
-                let nobody = HashRefusal::NoAnswer("there is nothing to compare".to_owned());
+                let nobody =
+                    HashRefusal::NoAnswer("no revision is available to compare".to_owned());
                 let answer = match at {
                     Some(revision) => {
                         let endpoints = transport.endpoints(member);
@@ -108,7 +109,7 @@ async fn ask(
     revision: Revision,
     patience: Duration,
 ) -> Result<Hashed, HashRefusal> {
-    let mut refusal = HashRefusal::NoAnswer("no URL of it is known".to_owned());
+    let mut refusal = HashRefusal::NoAnswer("the member has no known peer URL".to_owned());
     for endpoint in endpoints {
         refusal = match timeout(patience, client.hash_kv(endpoint, cluster, revision)).await {
             Ok(Ok(answer)) => {
@@ -168,7 +169,7 @@ pub(crate) async fn at_start(
     if !view.is_telling_at(hashed.hash.hash_revision) {
         info!(
             "local-member-id" = own,
-            "initial corruption checking passed; there is no key to compare"
+            "initial corruption checking passed; no keys to compare"
         );
         return Ok(());
     }
@@ -226,7 +227,8 @@ fn detail_of(kind: &FindingKind) -> String {
     match kind {
         FindingKind::OtherHash { own, other, .. } | FindingKind::OtherCompaction { own, other } => {
             format!(
-                "hash {} at revision {}, compacted to {}; the other's {} at {}, compacted to {}",
+                "local hash {} at revision {} (compact revision {}); remote hash {} at revision {} \
+                 (compact revision {})",
                 own.hash,
                 own.hash_revision.0,
                 own.compact_revision.0,
@@ -236,14 +238,20 @@ fn detail_of(kind: &FindingKind) -> String {
             )
         }
         FindingKind::OwnHashChanged { first, second } => format!(
-            "hash {} and then {} at revision {}",
+            "the local hash changed from {} to {} at revision {}",
             first.hash, second.hash, first.hash_revision.0
         ),
         FindingKind::AheadOfLeader { newest, leader } => {
-            format!("revision {}, the leader's is {}", newest.0, leader.0)
+            format!(
+                "the follower is at revision {}, the leader at {}",
+                newest.0, leader.0
+            )
         }
         FindingKind::CompactedBeyondLeader { compacted, leader } => {
-            format!("compacted to {}, the leader to {}", compacted.0, leader.0)
+            format!(
+                "the follower's compact revision is {}, the leader's is {}",
+                compacted.0, leader.0
+            )
         }
         FindingKind::Refused(refusal) => refusal.to_string(),
         FindingKind::NoMajority => String::new(),

@@ -419,7 +419,8 @@ fn locked(path: &str) -> DiskError {
         path: path.to_owned(),
         kind: DiskErrorKind::Locked,
         message:
-            "another process holds it; is an etcd or a quorate running on this data directory?"
+            "another process holds the lock; check whether etcd or quorate is already running \
+                  on this data directory"
                 .to_owned(),
     }
 }

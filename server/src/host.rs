@@ -121,7 +121,7 @@ mod real {
         /// Waits for its end. This blocks: at that point there is nothing else left to do.
         pub(crate) async fn join(self) {
             if self.0.join().is_err() {
-                warn!("a thread had panicked");
+                warn!("a thread exited with a panic");
             }
         }
     }

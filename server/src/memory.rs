@@ -31,7 +31,7 @@ pub(crate) fn lock() -> Result<(), String> {
 
 #[cfg(not(target_os = "linux"))]
 pub(crate) fn lock() -> Result<(), String> {
-    Err("mlock error: memory can be locked on Linux only".to_owned())
+    Err("mlock error: --memory-mlock is supported only on Linux".to_owned())
 }
 
 /// Whether this process may lock as much memory as it likes.
@@ -59,8 +59,9 @@ fn permitted(limits: &str, status: &str) -> Result<(), String> {
         return Ok(());
     }
     Err(format!(
-        "mlock error: the limit of locked memory is {limit} bytes, and the data may grow beyond any limit; lift it \
-         (ulimit -l unlimited, or LimitMEMLOCK=infinity in the unit of systemd), or give the capability CAP_IPC_LOCK"
+        "mlock error: locked memory is limited to {limit} bytes, which the data may outgrow; \
+         remove the limit (ulimit -l unlimited, or LimitMEMLOCK=infinity in the systemd unit) or \
+         grant the CAP_IPC_LOCK capability"
     ))
 }
 

@@ -286,7 +286,9 @@ impl LocalNode for Local {
         match self.event_loop.request(Request::LeaseRenew(id)).await? {
             Response::LeaseRenewed { ttl: 0 } => Err(RequestError::LeaseNotFound),
             Response::LeaseRenewed { ttl } => Ok(ttl),
-            _ => Err(RequestError::Other("another answer than a renewal".into())),
+            _ => Err(RequestError::Other(
+                "unexpected response type for a lease renewal".into(),
+            )),
         }
     }
 
@@ -305,7 +307,7 @@ impl LocalNode for Local {
                 Ok(response)
             }
             _ => Err(RequestError::Other(
-                "another answer than a remaining time".into(),
+                "unexpected response type for a lease TTL request".into(),
             )),
         }
     }

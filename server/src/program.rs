@@ -94,7 +94,7 @@ fn serve(config: &config::Config, arguments: &[String]) -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             let what = match error {
-                run::StartError::Stopped(_) => "cannot go on",
+                run::StartError::Stopped(_) => "exiting after a fatal error",
                 _ => "cannot start",
             };
             lines::fatal(what, &error);

@@ -66,7 +66,7 @@ mod linux {
             if nice != own
                 && let Err(error) = setpriority_process(None, nice)
             {
-                debug!(%error, rank = ?self, "a thread keeps its priority");
+                debug!(%error, rank = ?self, "cannot change the thread's priority");
             }
             let slice = match self {
                 Self::First => FIRST_SLICE,
@@ -74,7 +74,7 @@ mod linux {
                 Self::Background => BACKGROUND_SLICE,
             };
             if let Err(error) = set_slice(slice) {
-                debug!(%error, rank = ?self, "a thread keeps its slices of time");
+                debug!(%error, rank = ?self, "cannot change the thread's scheduler time slice");
             }
         }
     }

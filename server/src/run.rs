@@ -198,7 +198,7 @@ async fn run_on<D: SharedDisk>(
         }
         reason = ends.recv() => {
             let reason = reason.unwrap_or_default();
-            warn!(reason, "the member has ended");
+            warn!(reason, "the member has stopped");
             failure = (reason != REMOVED).then_some(StartError::Stopped(reason));
             false
         }

@@ -72,7 +72,10 @@ mod system {
                 loop {
                     let name = self.next().await;
                     if insists(name, since.elapsed()) {
-                        warn!(signal = name, "received another signal; ending at once");
+                        warn!(
+                            signal = name,
+                            "received another signal; exiting immediately"
+                        );
                         host::exit(1);
                     }
                     info!(
@@ -84,7 +87,7 @@ mod system {
             // A thread, since the runtime may be what hangs.
             std::thread::spawn(|| {
                 std::thread::sleep(TOTAL_MAX);
-                warn!("the shutdown takes too long; ending at once");
+                warn!("shutdown timed out; exiting immediately");
                 host::exit(1);
             });
         }
@@ -155,8 +158,8 @@ pub(crate) async fn take_leave(event_loop: &EventLoop) {
     }
     match timeout(CHECKPOINT_MAX, event_loop.request(Request::Checkpoint)).await {
         Ok(Ok(_)) => {}
-        Ok(Err(error)) => warn!(error = %error, "no checkpoint before the end"),
-        Err(_) => warn!("no checkpoint before the end: it takes too long"),
+        Ok(Err(error)) => warn!(error = %error, "cannot write a checkpoint at shutdown"),
+        Err(_) => warn!("timed out writing a checkpoint at shutdown"),
     }
 }
 
@@ -166,6 +169,6 @@ async fn hand_over(event_loop: &EventLoop) {
     match timeout(TRANSFER_MAX, asked).await {
         Ok(Ok(_)) => info!("leadership transfer finished"),
         Ok(Err(error)) => warn!(error = %error, "leadership transfer failed"),
-        Err(_) => warn!("leadership transfer failed: it takes too long"),
+        Err(_) => warn!("leadership transfer failed: timed out"),
     }
 }

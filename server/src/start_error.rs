@@ -17,7 +17,7 @@ pub enum StartError {
         source: std::io::Error,
     },
     /// A listener of a kind that is not there yet.
-    #[error("quorate: listening on {0} is not offered by this version")]
+    #[error("quorate: listening on {0} is not supported")]
     NotOffered(String),
     /// Clients cannot be recognised as it is asked for.
     #[cfg(not(madsim))]
@@ -54,7 +54,7 @@ pub enum StartError {
     #[error("{0}")]
     Stopped(String),
     /// The system gives no more threads or event queues.
-    #[error("the system refuses a thread: {0}")]
+    #[error("cannot create a thread or an event queue: {0}")]
     System(#[from] std::io::Error),
 }
 

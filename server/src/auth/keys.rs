@@ -45,7 +45,7 @@ pub enum KeyError {
     #[error("auth: public and private keys don't match")]
     Mismatch,
     /// A file that holds no such key.
-    #[error("auth: the {0} key cannot be read: {1}")]
+    #[error("auth: cannot read the {0} key: {1}")]
     Unreadable(&'static str, String),
 }
 
@@ -266,11 +266,11 @@ fn load_public(method: Method, pem: &[u8]) -> Result<Vec<u8>, KeyError> {
         Err(no_key) if matches!(method.family, Family::Rsa(..) | Family::Ecdsa(..)) => {
             let certificate = CertificateDer::from_pem_slice(pem).map_err(|_| no_key)?;
             let info = key_in_certificate(&certificate).map(<[u8]>::to_vec);
-            info.ok_or_else(|| refuse("it is no certificate".into()))?
+            info.ok_or_else(|| refuse("the file is not a valid certificate".into()))?
         }
         info => info?.to_vec(),
     };
-    subject_public_key(&info).ok_or_else(|| refuse("it is no public key".into()))
+    subject_public_key(&info).ok_or_else(|| refuse("the file is not a valid public key".into()))
 }
 
 /// The SubjectPublicKeyInfo of an X.509 certificate: what follows the subject.

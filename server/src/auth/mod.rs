@@ -108,12 +108,12 @@ impl Guard {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum IssueError {
     /// `--auth-token` is empty.
-    #[error("no tokens are given out")]
+    #[error("cannot issue a token because --auth-token is empty")]
     NoTokens,
     /// There is no private key here.
     #[error("auth: token signing attempted with verify-only key")]
     VerifyOnly,
     /// The key does not sign.
-    #[error("auth: the key cannot sign")]
+    #[error("auth: cannot sign the token with the configured key")]
     Unsigned,
 }

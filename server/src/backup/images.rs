@@ -46,7 +46,7 @@ impl Images {
     /// Has one made of what is applied now.
     pub(super) async fn take(&self) -> Result<Taken, String> {
         let (answer, made) = oneshot::channel();
-        let ends = || "the member ends".to_owned();
+        let ends = || "the member is shutting down".to_owned();
         self.0.send(answer).map_err(|_| ends())?;
         made.await.map_err(|_| ends())?
     }
@@ -79,7 +79,7 @@ pub(super) async fn store(
                 return Ok(bytes);
             }
             Some(Piece::Failed(reason)) => return Err(reason),
-            None => return Err("the image was cut off".to_owned()),
+            None => return Err("the snapshot stream ended unexpectedly".to_owned()),
         }
     }
 }

@@ -34,7 +34,11 @@ impl Log {
             last,
             bytes_max,
         });
-        let copied = self.copied.recv().await.ok_or("the member ends")?;
+        let copied = self
+            .copied
+            .recv()
+            .await
+            .ok_or("the member is shutting down")?;
         assert_eq!(copied.first, first, "one question at a time");
         // An entry that cannot be read is as lost to the backup as one that was purged.
         Ok(copied.entries.unwrap_or_else(|error| {

@@ -108,7 +108,7 @@ impl Backup {
         if self.flush.try_send(flushed).is_ok()
             && tokio::time::timeout(FLUSH_TIMEOUT, done).await.is_err()
         {
-            warn!("the backup target is slow; the next leader has to upload the last writes");
+            warn!("timed out flushing the backup; the next leader must upload the latest writes");
         }
         self.waited += began.elapsed();
     }
@@ -120,7 +120,10 @@ impl Backup {
             .await
             .is_err()
         {
-            warn!("the place of the backups does not answer; it lacks the last writes");
+            warn!(
+                "timed out waiting for the backup target at shutdown; the latest writes may not be \
+                 backed up"
+            );
         }
     }
 }

@@ -44,11 +44,14 @@ impl Reporter {
     fn on_notice(&mut self, notice: Notice) {
         let (metrics, place) = (&self.metrics.work.backups, &self.place);
         match notice {
-            Notice::Started(timeline, entry) => info!(timeline, entry, "a backup begins"),
-            Notice::Resumed(timeline, entry) => info!(timeline, entry, "the backup goes on"),
+            Notice::Started(timeline, entry) => info!(
+                timeline,
+                entry, "started continuous backup on a new timeline"
+            ),
+            Notice::Resumed(timeline, entry) => info!(timeline, entry, "resumed continuous backup"),
             Notice::ImageStored(time, bytes) => {
                 metrics.image_taken.set(time.0 / 1000);
-                info!(bytes, %time, "a full image is in the backup");
+                info!(bytes, %time, "uploaded a full snapshot to the backup target");
             }
             Notice::Removed(objects) => info!(objects, "removed old backups"),
             Notice::Foreign(timelines) => info!(
@@ -63,7 +66,7 @@ impl Reporter {
                 self.logged.clear();
                 let after = self.failing_since.take().map(|since| since.elapsed());
                 let after = after.unwrap_or_default();
-                info!(?after, "the backup can be written again");
+                info!(?after, "backup uploads are succeeding again");
             }
             Notice::Lost(reason) => {
                 metrics.failures.increment();
@@ -82,7 +85,8 @@ impl Reporter {
             ),
             Notice::ClockStep(step_ms) => warn!(
                 step_ms,
-                "the clock of the backup's timestamps jumped; restore by --revision around this time"
+                "backup timestamps jumped after a clock change; use --revision to restore to a \
+                 point near this time"
             ),
             notice => info!(?notice, "backup event"),
         }
@@ -97,7 +101,7 @@ impl Reporter {
         if self.logged.iter().all(|(known, _)| known != cause) {
             self.logged.push((cause.to_owned(), Instant::now()));
             let place = &self.place;
-            warn!(place, error, "cannot write the backup; it is tried again");
+            warn!(place, error, "cannot write to the backup target; retrying");
         }
     }
 }

@@ -57,7 +57,7 @@ async fn running_members(
     for endpoint in endpoints {
         match client.members(endpoint).await {
             Ok((cluster, members)) if !members.is_empty() => return Ok((cluster, members)),
-            Ok(_) => warn!(%endpoint, "it knows no members"),
+            Ok(_) => warn!(%endpoint, "peer returned an empty member list"),
             Err(error) => warn!(%endpoint, %error, "failed to get cluster response"),
         }
     }
@@ -95,7 +95,7 @@ fn own_id(
             found = Some(MemberId(member.id));
         }
     }
-    found.ok_or_else(|| refuse("this member is not listed".to_owned()))
+    found.ok_or_else(|| refuse("this member is not in the cluster's member list".to_owned()))
 }
 
 /// Whether these are the member's peer URLs, by text or by address.

@@ -341,7 +341,7 @@ fn check_supported(settings: &Settings, notices: &mut Vec<Notice>) -> Result<(),
         }
         match flag.support {
             Support::NotYet if settings.is_changed(flag) => {
-                return Err(format!("--{} is not supported yet by this version", flag.name).into());
+                return Err(format!("--{} is not supported yet", flag.name).into());
             }
             // In etcd's words, since tools look for them.
             Support::NoEffect(reason) if flag.name == DEFRAGMENT_FROM => {
@@ -369,11 +369,7 @@ fn check_supported(settings: &Settings, notices: &mut Vec<Notice>) -> Result<(),
         .changed()
         .find(|gate| gate.support == Support::NotYet)
     {
-        return Err(format!(
-            "feature gate {} is not supported yet by this version",
-            gate.name
-        )
-        .into());
+        return Err(format!("feature gate {} is not supported yet", gate.name).into());
     }
     Ok(())
 }

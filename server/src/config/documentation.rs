@@ -1,4 +1,4 @@
-//! Keeps the tables of `docs/compatibility.md` equal to the tables of the code.
+//! Keeps the tables of `docs/reference/compatibility.md` equal to the tables of the code.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -12,18 +12,27 @@ fn difference(support: Support) -> Option<&'static str> {
     match support {
         Support::Works | Support::Obsolete => None,
         Support::NoEffect(reason) => Some(reason),
-        Support::NotYet => Some("refused"),
+        Support::NotYet => Some("not supported yet; rejected at startup"),
     }
 }
 
-/// A row for each reason, with all that it holds for.
+/// The manual's line width.
+const ROW_WIDTH_MAX: usize = 120;
+
+/// Groups the names by reason. A group that does not fit on one line continues in another row.
 fn table(title: &str, differences: impl Iterator<Item = (String, Support)>) -> String {
     let mut rows: Vec<(&str, Vec<String>)> = Vec::new();
     for (name, support) in differences {
         let Some(reason) = difference(support) else {
             continue;
         };
-        match rows.iter_mut().find(|(other, _)| *other == reason) {
+        let fits = |names: &[String]| {
+            format!("| {}, {name} | {reason} |", names.join(", ")).len() <= ROW_WIDTH_MAX
+        };
+        match rows
+            .iter_mut()
+            .find(|(other, names)| *other == reason && fits(names))
+        {
             Some((_, names)) => names.push(name),
             None => rows.push((reason, vec![name])),
         }
@@ -66,7 +75,7 @@ fn with_table(page: &str, name: &str, table: &str) -> String {
 /// Set the variable `REWRITE` to write the tables anew, and read the difference.
 #[test]
 fn the_tables_of_the_documentation_are_those_of_the_code() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/compatibility.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/compatibility.md");
     let page = std::fs::read_to_string(&path).unwrap();
     let expected = with_table(
         &with_table(&page, "flags", &flags_table()),
@@ -78,7 +87,7 @@ fn the_tables_of_the_documentation_are_those_of_the_code() {
     }
     assert!(
         page == expected || std::env::var_os("REWRITE").is_some(),
-        "docs/compatibility.md: run with REWRITE=1"
+        "docs/reference/compatibility.md: run with REWRITE=1"
     );
 }
 

@@ -168,7 +168,7 @@ fn parse(text: &str, notices: &mut Vec<Notice>) -> Result<Settings, ConfigError>
     let misread = |error: String| {
         let hint = line_with_hard_space(text);
         let hint = hint.map_or(String::new(), |line| {
-            format!("; line {line} has a non-breaking space, which is none in YAML")
+            format!("; line {line} contains a non-breaking space, replace it with a normal space")
         });
         let tab = text.lines().position(|line| line.starts_with('\t'));
         let tab = tab.map_or(String::new(), |index| {
@@ -204,12 +204,15 @@ fn add_group(
         } else {
             group
         };
-        let reason = format!("invalid {place}: keys with values are expected");
+        let reason = format!("invalid {place}: expected a mapping of keys to values");
         return Err(at(node, &reason));
     };
     for (key_node, value) in pairs.iter() {
         let Some(key) = key_node.text() else {
-            return Err(at(key_node, "the keys of a configuration file are texts"));
+            return Err(at(
+                key_node,
+                "keys in the configuration file must be strings",
+            ));
         };
         // Go takes keys in any letter case.
         let key = key.to_ascii_lowercase();
@@ -304,14 +307,14 @@ fn read_value(path: &str, flag: &'static Flag, node: &Node) -> Result<Option<Val
     let mismatch = |expected: &str| {
         let found = node
             .text()
-            .map_or(String::new(), |text| format!(", not {text:?}"));
-        format!("configuration file: {path}: {expected} is expected{found}")
+            .map_or(String::new(), |text| format!(", found {text:?}"));
+        format!("configuration file: {path}: expected {expected}{found}")
     };
     let is_list = matches!(node.data, Data::Sequence(_));
     let takes_list = matches!(flag.kind, Kind::Set | Kind::List | Kind::Urls | Kind::Gates);
     let texts = match texts {
         Some(texts) if !is_list || takes_list => texts,
-        _ if takes_list => return Err(mismatch("a list of texts")),
+        _ if takes_list => return Err(mismatch("a list of strings")),
         _ => return Err(mismatch("a single value")),
     };
     if is_list && matches!(flag.kind, Kind::Set | Kind::List) {
@@ -326,18 +329,18 @@ fn read_value(path: &str, flag: &'static Flag, node: &Node) -> Result<Option<Val
     Ok(Some(match flag.kind {
         Kind::Bool => Value::Bool(old_bool(&text).ok_or_else(|| mismatch("true or false"))?),
         Kind::Unsigned(max) => {
-            let number = whole_number(&text).ok_or_else(|| mismatch("a whole number"))?;
+            let number = whole_number(&text).ok_or_else(|| mismatch("an integer"))?;
             let number = u64::try_from(number).ok().filter(|number| *number <= max);
             Value::Unsigned(number.ok_or_else(|| mismatch(&format!("a number from 0 to {max}")))?)
         }
         Kind::Signed => {
             let number = whole_number(&text).and_then(|number| i64::try_from(number).ok());
-            Value::Signed(number.ok_or_else(|| mismatch("a whole number"))?)
+            Value::Signed(number.ok_or_else(|| mismatch("an integer"))?)
         }
         Kind::Duration => {
             let nanoseconds = whole_number(&text).and_then(|number| i64::try_from(number).ok());
             let read = nanoseconds.or_else(|| duration::parse(&text).ok());
-            let expected = "a whole number of nanoseconds, or a duration such as 10m,";
+            let expected = "a duration such as 10m or an integer number of nanoseconds";
             Value::Duration(read.ok_or_else(|| mismatch(expected))?)
         }
         _ => return read_text(path, flag, &text),

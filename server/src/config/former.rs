@@ -155,13 +155,13 @@ impl Former {
         };
         let flag = ("flag", format!("--{}", self.name));
         notices.push(match (now.is_empty(), is_set) {
-            (true, _) => Notice::warn("flag of older versions has no effect", vec![flag]),
+            (true, _) => Notice::warn("flag from an older etcd version has no effect", vec![flag]),
             (false, true) => Notice::warn(
-                "flag of older versions has another name now",
+                "flag from an older etcd version has been renamed",
                 vec![flag, ("use", now)],
             ),
             (false, false) => Notice::warn(
-                "flag of older versions is ignored, since its successor is set",
+                "flag from an older etcd version is ignored because its replacement is set",
                 vec![flag, ("successor", now)],
             ),
         });
@@ -207,7 +207,7 @@ mod tests {
         assert_eq!(
             notices[1],
             Notice::warn(
-                "flag of older versions has another name now",
+                "flag from an older etcd version has been renamed",
                 vec![
                     (
                         "flag",
@@ -243,7 +243,7 @@ mod tests {
         ] {
             let (_, notices) = flags(line).unwrap();
             assert_eq!(
-                notices[0].message, "flag of older versions has no effect",
+                notices[0].message, "flag from an older etcd version has no effect",
                 "{line}"
             );
         }

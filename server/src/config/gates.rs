@@ -67,33 +67,33 @@ pub const GATES: [Gate; 12] = [
         "LeaseCheckpointPersist",
         Stage::Alpha,
         false,
-        Support::NoEffect("lease checkpoints are always kept"),
+        Support::NoEffect("lease checkpoints are always persisted"),
     ),
     // From etcd 3.8 on.
     gate(
         "NonBlockingDefrag",
         Stage::Beta,
         true,
-        Support::NoEffect("defragmentation stops nothing"),
+        Support::NoEffect("defragmentation never blocks requests"),
     ),
     gate(
         "PriorityRequest",
         Stage::Alpha,
         false,
-        Support::NoEffect("the end of a lease is proposed whatever the load"),
+        Support::NoEffect("lease revocations are never throttled"),
     ),
     gate("SetMemberLocalAddr", Stage::Alpha, false, Support::Works),
     gate(
         "StopGRPCServiceOnDefrag",
         Stage::Alpha,
         false,
-        Support::NoEffect("defragmentation stops nothing"),
+        Support::NoEffect("defragmentation never blocks requests"),
     ),
     gate(
         "TxnModeWriteWithSharedBuffer",
         Stage::Beta,
         true,
-        Support::NoEffect("the store has no such buffer"),
+        Support::NoEffect("the store has no shared buffer"),
     ),
 ];
 

@@ -14,22 +14,22 @@ pub(super) fn usage() -> String {
     Start a member.
 
   quorate --version
-    Show the version.
+    Print the version.
 
   quorate -h | --help
-    Show all flags.
+    List all flags.
 
-  quorate --config-file
-    Read all settings from this file; all other flags and environment variables are then ignored.
-    Durations in it are whole numbers of nanoseconds.
+  quorate --config-file PATH
+    Start a member from a YAML configuration file, ignoring other flags and environment variables.
+    Write durations in the file as strings such as 10m, or as integer nanoseconds.
 
   quorate gateway
-    Carry clients' connections to members as they are.
+    Run a TCP proxy that forwards client connections to the members.
 
   quorate grpc-proxy
-    Carry clients' calls to members; watches and leases are shared.
+    Run a gRPC proxy that caches reads and coalesces watches and lease keep-alives.
 
-Every flag can also be given as an environment variable: --data-dir is ETCD_DATA_DIR or QUORATE_DATA_DIR.
+Flags can also be set with environment variables: --data-dir is ETCD_DATA_DIR or QUORATE_DATA_DIR.
 "
     .to_owned()
 }
@@ -45,11 +45,12 @@ const SECTIONS: [(Section, &str); 12] = [
     (Section::Features, "Features"),
     (
         Section::Backup,
-        "Backup (not in etcd; as variables they begin with QUORATE_ alone)",
+        "Backup (Quorate only; environment variables must use the QUORATE_ prefix)",
     ),
     (
         Section::Policies,
-        "Policies (not in etcd; as variables they begin with QUORATE_ alone)",
+        "Automatic cluster management (Quorate only; environment variables must use the QUORATE_ \
+         prefix)",
     ),
     (Section::Unsafe, "Unsafe feature"),
     (Section::Meta, "Meta"),

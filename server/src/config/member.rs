@@ -355,5 +355,5 @@ pub(super) fn positive(nanoseconds: i64) -> Option<Duration> {
 /// Reads a positive duration as Go writes it, for options inside of a flag.
 pub(crate) fn go_duration(text: &str) -> Result<Duration, String> {
     let nanoseconds = duration::parse(text).map_err(|misread| misread.in_brief().to_owned())?;
-    positive(nanoseconds).ok_or_else(|| format!("{text} is no time to live"))
+    positive(nanoseconds).ok_or_else(|| format!("the TTL must be positive, got {text}"))
 }

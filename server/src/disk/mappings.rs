@@ -79,7 +79,9 @@ impl Claim {
         let id = id_of(file)?;
         match uses().entry(id).or_insert(Use::Mappings(0)) {
             Use::Mappings(count) => *count += 1,
-            Use::Truncation => return Err(io::Error::new(ErrorKind::NotFound, "it was deleted")),
+            Use::Truncation => {
+                return Err(io::Error::new(ErrorKind::NotFound, "the file was deleted"));
+            }
         }
         Ok(Self(id))
     }

@@ -23,7 +23,10 @@ pub(super) fn close(file: File) {
     let closing = thread::Builder::new().name("closing".to_owned());
     // Without the thread it goes at once.
     if let Err(error) = closing.spawn(move || shrink(&file)) {
-        debug!(%error, "a replaced file is not removed in steps");
+        debug!(
+            %error,
+            "cannot start a thread to truncate a replaced file gradually; freeing it at once"
+        );
     }
 }
 

@@ -475,7 +475,10 @@ fn a_borrowed_value_that_is_missing_ends_the_member_with_the_name_of_its_file() 
         .output()
         .unwrap();
     let said = String::from_utf8_lossy(&member.stderr);
-    let line = format!("{}: its device has failed", data.join(DATABASE).display());
+    let line = format!(
+        "{}: the storage device failed",
+        data.join(DATABASE).display()
+    );
     assert!(said.contains(&line), "{said}");
     assert_eq!(member.status.signal(), Some(libc::SIGBUS));
 }

@@ -33,9 +33,9 @@ extern "C" fn on_bus_error(signal: c_int, about: *mut libc::siginfo_t, _: *mut c
         unsafe { libc::alarm(PATIENCE_SECONDS) };
         let maps = std::fs::read("/proc/self/maps").unwrap_or_default();
         let maps = String::from_utf8_lossy(&maps);
-        let file = file_at(&maps, address.addr()).unwrap_or("a mapped file");
-        let error = format!("{file}: its device has failed, or it was made shorter");
-        lines::fatal("cannot read a file; the member stops", &error);
+        let file = file_at(&maps, address.addr()).unwrap_or("a memory-mapped file");
+        let error = format!("{file}: the storage device failed or the file was truncated (SIGBUS)");
+        lines::fatal("cannot read a memory-mapped file; exiting", &error);
     }
     // SAFETY: Both take numbers only. The signal arrives when this returns.
     unsafe {

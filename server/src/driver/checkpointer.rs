@@ -78,7 +78,11 @@ impl<D: SharedDisk> Checkpointer<D> {
             Ok(image) => self.transport.send_snapshot(to, message, image, sent),
             Err(error) => {
                 let index = message.snapshot.map_or(0, |it| it.metadata.index);
-                error!(index, error = %error, "cannot read the checkpoint that a follower needs");
+                error!(
+                    index,
+                    error = %error,
+                    "cannot read the checkpoint to send as a snapshot to a follower"
+                );
                 sent(false);
             }
         }
@@ -103,7 +107,11 @@ impl<D: SharedDisk> Checkpointer<D> {
                 });
             }
             Err(error) if self.disk.cancel.is_set() => {
-                info!(index = index.0, error = %error, "gave up a checkpoint; the log holds everything");
+                info!(
+                    index = index.0,
+                    error = %error,
+                    "canceled a checkpoint; the WAL still has all entries"
+                );
             }
             Err(error) => error!(index = index.0, error = %error, "cannot write a checkpoint"),
         }

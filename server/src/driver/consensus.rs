@@ -201,7 +201,10 @@ impl Consensus {
             }
         }
         for Decision { step, reason } in self.node.take_decisions() {
-            warn!(reason, "this leader decides by itself to {step}");
+            warn!(
+                reason,
+                "automatic cluster management: the leader decided to {step}"
+            );
         }
         if let Some(took) = work.publish(self.node.counts()) {
             lines::finished_compaction(self.state.view.compact_revision(), took);
@@ -252,7 +255,7 @@ impl Consensus {
             Output::Token(_) => unreachable!("taken up before"),
             Output::Peers(peers) => self.exits.peers.update(peers),
             Output::Stop(reason) => {
-                error!(reason = %reason, "the member stops");
+                error!(reason = %reason, "stopping the member");
                 // The main thread may be gone already: then the process is ending anyway.
                 let _ = self.exits.stop.send(reason);
             }

@@ -138,10 +138,10 @@ impl<D: SharedDisk> Writer<D> {
         counted.add(self.replica.log_bytes_written() - counted.value());
         if let Some(before) = batch.purge_before.filter(|_| batch.purged > 0) {
             let purged = batch.purged;
-            info!(purged, before = before.0, "purged log files");
+            info!(purged, before = before.0, "purged WAL files");
         }
         if let Some(error) = &batch.left {
-            warn!(error = %error, "cannot remove a snapshot that is not wanted");
+            warn!(error = %error, "cannot remove a discarded snapshot");
         }
     }
 
@@ -157,7 +157,7 @@ impl<D: SharedDisk> Writer<D> {
 
 pub(super) fn give_up(error: &WalError) -> ! {
     lines::fatal(
-        "cannot write the log; the member stops, since nothing is known of what was written",
+        "cannot write the WAL; exiting because its state on disk is unknown",
         error,
     );
     host::exit(1);

@@ -23,7 +23,7 @@ fn prepare<D: SharedDisk>(
     // The log tries again itself when it must, and then fails for good.
     let made = order.make(disk).map(StepwiseFile::into_inner);
     if let Some(error) = made.as_ref().err().filter(|_| !disk.cancel.is_set()) {
-        warn!(error = %error, "cannot prepare a log segment");
+        warn!(error = %error, "cannot preallocate a WAL segment");
     }
     made
 }
@@ -140,7 +140,7 @@ mod beside {
             });
             if let Err(error) = &thread {
                 // The log then makes its segments itself.
-                warn!(error = %error, "cannot start the thread that prepares log segments");
+                warn!(error = %error, "cannot start the thread that preallocates WAL segments");
             }
             Self {
                 disk,

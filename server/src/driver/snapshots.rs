@@ -91,9 +91,12 @@ impl Intake {
         B::Error: Display,
     {
         let place = self.place.try_acquire();
-        let _place = place.map_err(|_| "another one is being received".to_owned())?;
+        let _place = place.map_err(|_| "another snapshot is already being received".to_owned())?;
         let number = self.numbers.fetch_add(1, Ordering::Relaxed) + 1;
-        let snapshot = message.snapshot.as_ref().ok_or("it names no snapshot")?;
+        let snapshot = message
+            .snapshot
+            .as_ref()
+            .ok_or("the message contains no snapshot")?;
         let index = Index(snapshot.metadata.index);
         let mut ongoing = Ongoing {
             intake: self,
@@ -127,7 +130,7 @@ impl Intake {
 
 async fn answered(done: oneshot::Receiver<Result<(), String>>) -> Result<(), String> {
     done.await
-        .unwrap_or_else(|_| Err("the member stops".to_owned()))
+        .unwrap_or_else(|_| Err("the member is shutting down".to_owned()))
 }
 
 impl Drop for Ongoing<'_> {
@@ -177,7 +180,7 @@ impl<D: SharedDisk> Worker for Store<D> {
                     let written = match self.arrivals.get_mut(&number) {
                         Some(Ok(begun)) => begun.arrival.write(&bytes).map_err(|e| e.to_string()),
                         Some(Err(error)) => Err(error.clone()),
-                        None => Err("it was abandoned".to_owned()),
+                        None => Err("the snapshot transfer was aborted".to_owned()),
                     };
                     // The task that waited may be gone.
                     let _ = taken.send(written);
@@ -225,7 +228,10 @@ impl<D: SharedDisk> Store<D> {
 
     /// Makes the image durable, reads it, and gives both to the node.
     fn finish(&mut self, number: u64, message: Message) -> Result<(), String> {
-        let arrival = self.arrivals.remove(&number).ok_or("it was abandoned")??;
+        let arrival = self
+            .arrivals
+            .remove(&number)
+            .ok_or("the snapshot transfer was aborted")??;
         let work = &self.metrics.work;
         let synced = Instant::now();
         let finished = arrival.arrival.finish();

@@ -96,7 +96,7 @@ impl<F: DiskFile> StepwiseFile<F> {
                     operation: "write",
                     path: self.path.clone(),
                     kind: DiskErrorKind::Failed,
-                    message: "the member stops".to_owned(),
+                    message: "the member is shutting down".to_owned(),
                 });
             }
             self.sync()?;

@@ -68,7 +68,7 @@ mod tests {
         assert_eq!(ask(&vitals, "/livez"), (200, "ok\n".to_owned()));
         let (status, text) = ask(&vitals, "/readyz");
         assert_eq!(status, 503);
-        assert!(text.contains("reading the log for 0 s"), "{text}");
+        assert!(text.contains("reading the WAL for 0 s"), "{text}");
         let (status, text) = ask(&vitals, "/health");
         assert_eq!(status, 503);
         assert!(text.contains(r#""health":"false""#), "{text}");

@@ -427,7 +427,7 @@ fn profiles_are_at_gos_paths_and_those_of_gos_runtime_say_why_they_are_not_here(
         ] {
             let answer = ask(&format!("/debug/pprof/{name}"));
             assert!(
-                answer.starts_with("501") && answer.contains("There is no profile"),
+                answer.starts_with("501") && answer.contains("is not available"),
                 "{answer}"
             );
         }

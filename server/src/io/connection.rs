@@ -54,7 +54,11 @@ pub(super) async fn serve(
     closing: watch::Receiver<bool>,
 ) {
     if let Err(error) = stream.set_nodelay(true) {
-        debug!(remote = %remote, error = %error, "client connection is gone");
+        debug!(
+            remote = %remote,
+            error = %error,
+            "cannot set TCP_NODELAY; dropping the client connection"
+        );
         return;
     }
     let Opening {
@@ -68,7 +72,11 @@ pub(super) async fn serve(
     let (read_ahead, is_http2) = match sniffed {
         Ok(Ok(sniffed)) => sniffed,
         Ok(Err(error)) => {
-            debug!(remote = %remote, error = %error, "client said nothing");
+            debug!(
+                remote = %remote,
+                error = %error,
+                "client connection failed before its first request"
+            );
             return;
         }
         Err(_) => return,
@@ -83,7 +91,7 @@ pub(super) async fn serve(
         served.await.map_err(|error| error.to_string())
     };
     if let Err(error) = result {
-        debug!(remote = %remote, error = %error, "client connection ended");
+        debug!(remote = %remote, error = %error, "client connection closed with an error");
     }
 }
 

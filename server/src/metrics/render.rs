@@ -38,20 +38,20 @@ impl Metrics {
         let own = hex(self.identity.member.0);
         out.gauge(
             "etcd_server_has_leader",
-            "1 when the member knows a leader.",
+            "1 if this member has a leader, 0 otherwise.",
             flag(gauges.has_leader),
         );
         out.gauge(
             "etcd_server_is_leader",
-            "1 when the member is the leader.",
+            "1 if this member is the leader, 0 otherwise.",
             flag(gauges.is_leader),
         );
         out.gauge(
             "etcd_server_is_learner",
-            "1 when the member is a learner.",
+            "1 if this member is a learner, 0 otherwise.",
             flag(gauges.is_learner),
         );
-        let help = "1 for the id of this member, in hexadecimal.";
+        let help = "Always 1; the server_id label is this member's ID in hexadecimal.";
         out.number(
             "etcd_server_id",
             Type::Gauge,
@@ -59,7 +59,8 @@ impl Metrics {
             &[("server_id", &own)],
             1.0,
         );
-        let help = "1 for the version of etcd that the member is to its clients.";
+        let help =
+            "Always 1; the server_version label is the etcd version that this member reports.";
         out.number(
             "etcd_server_version",
             Type::Gauge,
@@ -68,7 +69,7 @@ impl Metrics {
             1.0,
         );
         if let Some(version) = &gauges.cluster_version {
-            let help = "1 for the version of the cluster.";
+            let help = "Always 1; the cluster_version label is the cluster version.";
             let version = version
                 .rsplit_once('.')
                 .map_or(version.as_str(), |(minor, _)| minor);
@@ -82,7 +83,7 @@ impl Metrics {
         }
         for gate in &GATES {
             let labels = [("name", gate.name), ("stage", gate.stage.label())];
-            let help = "1 for features that are on.";
+            let help = "1 if the feature gate is enabled, 0 otherwise.";
             out.number(
                 "etcd_server_feature_enabled",
                 Type::Gauge,
@@ -91,7 +92,7 @@ impl Metrics {
                 flag(self.identity.gates.enabled(gate.name)),
             );
         }
-        let help = "The size at which writes are refused, in bytes.";
+        let help = "Storage quota in bytes, above which writes are rejected.";
         out.gauge(
             "etcd_server_quota_backend_bytes",
             help,
@@ -102,7 +103,7 @@ impl Metrics {
             out.number(
                 "etcd_debugging_server_alarms",
                 Type::Gauge,
-                "1 for alarms that are raised.",
+                "1 for each active alarm.",
                 &labels,
                 1.0,
             );
@@ -113,38 +114,38 @@ impl Metrics {
         if let Some(changes) = gauges.leader_changes {
             out.counter(
                 "etcd_server_leader_changes_seen_total",
-                "Changes of the leader.",
+                "Number of leader changes seen by this member.",
                 changes,
             );
         }
         out.gauge(
             "etcd_server_proposals_committed_total",
-            "The commit index.",
+            "Raft commit index of this member.",
             gauges.committed as f64,
         );
         out.gauge(
             "etcd_server_proposals_applied_total",
-            "The applied index.",
+            "Index of the last Raft entry applied by this member.",
             gauges.applied as f64,
         );
         out.gauge(
             "etcd_server_proposals_pending",
-            "Proposals that wait.",
+            "Number of proposals waiting to be committed and applied.",
             gauges.proposals_pending as f64,
         );
         let failed = self.proposals_failed.value();
         out.counter(
             "etcd_server_proposals_failed_total",
-            "Proposals that failed.",
+            "Number of failed proposals.",
             failed,
         );
-        let help = "Linearizable reads that failed.";
+        let help = "Number of failed linearizable reads.";
         out.counter(
             "etcd_server_read_indexes_failed_total",
             help,
             self.read_indexes_failed.value(),
         );
-        let help = "Linearizable reads that took too long.";
+        let help = "Number of slow linearizable reads.";
         out.counter(
             "etcd_server_slow_read_indexes_total",
             help,
@@ -158,7 +159,7 @@ impl Metrics {
                 let durations = self.threads.request_duration(index, succeeded);
                 if durations.count() > 0 {
                     let labels = [("success", success), ("type", *request_type)];
-                    let help = "How long requests took, in seconds.";
+                    let help = "Request latency in seconds, by request type.";
                     out.histogram(
                         "etcd_server_request_duration_seconds",
                         help,
@@ -171,7 +172,7 @@ impl Metrics {
         for (succeeded, success) in [(false, "false"), (true, "true")] {
             let durations = self.threads.range_duration(succeeded);
             if durations.count() > 0 {
-                let help = "How long reads of the store took, in seconds.";
+                let help = "Latency of range reads from the store, in seconds.";
                 out.histogram(
                     "etcd_server_range_duration_seconds",
                     help,
@@ -182,7 +183,7 @@ impl Metrics {
         }
         for ((version, kind), count) in self.threads.client_requests() {
             let labels = [("client_api_version", version.as_str()), ("type", kind)];
-            let help = "Requests by the API version of the client.";
+            let help = "Number of client requests, by client API version.";
             out.number(
                 "etcd_server_client_requests_total",
                 Type::Counter,
@@ -208,12 +209,12 @@ impl Metrics {
     fn write_health(&self, out: &mut Exposition) {
         out.counter(
             "etcd_server_health_success",
-            "Good answers of /health.",
+            "Number of successful /health checks.",
             self.health_success.value(),
         );
         out.counter(
             "etcd_server_health_failures",
-            "Bad answers of /health.",
+            "Number of failed /health checks.",
             self.health_failures.value(),
         );
         let checks = self
@@ -235,14 +236,14 @@ impl Metrics {
             out.number(
                 "etcd_server_healthcheck",
                 Type::Gauge,
-                "1 for checks that went well last.",
+                "1 if the most recent run of the health check succeeded, 0 otherwise.",
                 &labels,
                 last,
             );
             for (status, count) in [("success", succeeded), ("error", failed)] {
                 if count > 0 {
                     let labels = [("name", name), ("status", status), ("type", kind)];
-                    let help = "Health checks by their result.";
+                    let help = "Number of health checks, by result.";
                     out.number(
                         "etcd_server_healthchecks_total",
                         Type::Counter,
@@ -259,17 +260,17 @@ impl Metrics {
         let histograms = [
             (
                 "etcd_disk_wal_fsync_duration_seconds",
-                "How long syncs of the log took, in seconds.",
+                "WAL fsync latency in seconds.",
                 &self.wal_fsync,
             ),
             (
                 "etcd_disk_wal_write_duration_seconds",
-                "How long writes to the log took, in seconds.",
+                "WAL write latency in seconds.",
                 &self.wal_write,
             ),
             (
                 "etcd_disk_backend_commit_duration_seconds",
-                "How long parts of a checkpoint took to become durable, in seconds.",
+                "Time to flush each 1 MiB chunk of a checkpoint to disk, in seconds.",
                 &self.commit,
             ),
         ];
@@ -279,13 +280,13 @@ impl Metrics {
     }
 
     fn write_store(&self, gauges: &Gauges, out: &mut Exposition) {
-        let help = "Bytes of the data, as counted against the quota.";
+        let help = "Database size in bytes, as counted against the quota.";
         out.gauge(
             "etcd_mvcc_db_total_size_in_bytes",
             help,
             gauges.db_bytes as f64,
         );
-        let help = "Bytes of the data that are in use.";
+        let help = "Database size in use, in bytes.";
         out.gauge(
             "etcd_mvcc_db_total_size_in_use_in_bytes",
             help,
@@ -293,38 +294,38 @@ impl Metrics {
         );
         out.gauge(
             "etcd_debugging_mvcc_current_revision",
-            "The current revision.",
+            "Current revision of the store.",
             gauges.revision as f64,
         );
         out.gauge(
             "etcd_debugging_mvcc_compact_revision",
-            "The revision of the last compaction, -1 before the first.",
+            "Revision of the last compaction, or -1 if there has been none.",
             gauges.compact_revision as f64,
         );
         out.gauge(
             "etcd_debugging_auth_revision",
-            "The revision of users and roles.",
+            "Current revision of the auth store.",
             gauges.auth_revision as f64,
         );
         let counts = [
             (
                 "etcd_debugging_mvcc_keys_total",
-                "Keys.",
+                "Number of keys.",
                 gauges.keys.map(|count| count as f64),
             ),
             (
                 "etcd_debugging_mvcc_watch_stream_total",
-                "Watch streams.",
+                "Number of open watch streams.",
                 gauges.watch_streams.map(|count| count as f64),
             ),
             (
                 "etcd_debugging_mvcc_watcher_total",
-                "Watchers.",
+                "Number of watchers.",
                 gauges.watchers.map(|count| count as f64),
             ),
             (
                 "etcd_debugging_mvcc_slow_watcher_total",
-                "Watchers that lag.",
+                "Number of watchers that are behind the current revision.",
                 gauges.slow_watchers.map(|count| count as f64),
             ),
         ];
@@ -335,11 +336,11 @@ impl Metrics {
         }
         out.histogram(
             "etcd_mvcc_hash_duration_seconds",
-            "How long hashes of all data took, in seconds.",
+            "Duration of Hash operations in seconds.",
             &[],
             &self.hash.snapshot(),
         );
-        let help = "How long hashes of a revision took, in seconds.";
+        let help = "Duration of HashKV operations in seconds.";
         out.histogram(
             "etcd_mvcc_hash_rev_duration_seconds",
             help,
@@ -355,7 +356,7 @@ impl Metrics {
             out.number(
                 "etcd_network_known_peers",
                 Type::Gauge,
-                "1 for each member.",
+                "1 for each cluster member known to this member.",
                 &labels,
                 1.0,
             );
@@ -385,21 +386,21 @@ impl Metrics {
             let started = self.threads.sum(|thread| &thread.method(index).started);
             count(
                 "grpc_server_started_total",
-                "Calls that began.",
+                "Number of RPCs started.",
                 &labels,
                 started,
             );
             let received = self.threads.sum(|thread| &thread.method(index).received);
             count(
                 "grpc_server_msg_received_total",
-                "Messages from clients.",
+                "Number of gRPC messages received from clients.",
                 &labels,
                 received,
             );
             let sent = self.threads.sum(|thread| &thread.method(index).sent);
             count(
                 "grpc_server_msg_sent_total",
-                "Messages to clients.",
+                "Number of gRPC messages sent to clients.",
                 &labels,
                 sent,
             );
@@ -410,7 +411,7 @@ impl Metrics {
                 let labels = [("grpc_code", *name), labels[0], labels[1], labels[2]];
                 count(
                     "grpc_server_handled_total",
-                    "Calls that ended, by their code.",
+                    "Number of RPCs completed, by status code.",
                     &labels,
                     handled,
                 );
@@ -418,7 +419,7 @@ impl Metrics {
             if let Some(handling) = self.threads.handling(index) {
                 out.histogram(
                     "grpc_server_handling_seconds",
-                    "How long calls took, in seconds.",
+                    "RPC latency in seconds.",
                     &labels,
                     &handling,
                 );
@@ -456,7 +457,7 @@ fn write_peer(own: &str, remote: &str, peer: &Arc<PeerMetrics>, out: &mut Exposi
         ),
         (
             "etcd_network_peer_sent_failures_total",
-            "Messages that could not be sent.",
+            "Number of failures to send a message to a peer.",
             &to[..],
             &peer.sent_failures,
         ),
@@ -468,13 +469,13 @@ fn write_peer(own: &str, remote: &str, peer: &Arc<PeerMetrics>, out: &mut Exposi
         ),
         (
             "etcd_network_peer_received_failures_total",
-            "Messages that could not be received.",
+            "Number of failures to receive a message from a peer.",
             &from[..],
             &peer.received_failures,
         ),
         (
             "etcd_network_disconnected_peers_total",
-            "Losses of the link to a peer.",
+            "Number of times that a peer was disconnected.",
             &link[..],
             &peer.disconnected,
         ),
@@ -486,11 +487,11 @@ fn write_peer(own: &str, remote: &str, peer: &Arc<PeerMetrics>, out: &mut Exposi
     out.number(
         "etcd_network_active_peers",
         Type::Gauge,
-        "1 for links to peers that work.",
+        "1 if the connection to the peer is active, 0 otherwise.",
         &link,
         active,
     );
-    let help = "Round-trip times to a peer, in seconds.";
+    let help = "Round-trip time to a peer, in seconds.";
     out.histogram(
         "etcd_network_peer_round_trip_time_seconds",
         help,
@@ -505,67 +506,67 @@ fn write_process(out: &mut Exposition) {
         (
             "process_cpu_seconds_total",
             Type::Counter,
-            "Processor time, in seconds.",
+            "User and system CPU time used, in seconds.",
             process.cpu_seconds,
         ),
         (
             "process_resident_memory_bytes",
             Type::Gauge,
-            "Memory in use, in bytes.",
+            "Resident memory size in bytes.",
             process.resident_bytes,
         ),
         (
             "process_virtual_memory_bytes",
             Type::Gauge,
-            "Address space in use, in bytes.",
+            "Virtual memory size in bytes.",
             process.virtual_bytes,
         ),
         (
             "process_virtual_memory_max_bytes",
             Type::Gauge,
-            "Limit of the address space.",
+            "Virtual memory limit in bytes.",
             process.virtual_bytes_max,
         ),
         (
             "process_start_time_seconds",
             Type::Gauge,
-            "When the process started.",
+            "Start time of the process, as a Unix timestamp in seconds.",
             process.start_unix_seconds,
         ),
         (
             "process_open_fds",
             Type::Gauge,
-            "Open file descriptors.",
+            "Number of open file descriptors.",
             process.open_fds,
         ),
         (
             "process_max_fds",
             Type::Gauge,
-            "Limit of open file descriptors.",
+            "Maximum number of open file descriptors.",
             process.fds_max,
         ),
         (
             "os_fd_used",
             Type::Gauge,
-            "Open file descriptors.",
+            "Number of open file descriptors.",
             process.open_fds,
         ),
         (
             "os_fd_limit",
             Type::Gauge,
-            "Limit of open file descriptors.",
+            "Maximum number of open file descriptors.",
             process.fds_max,
         ),
         (
             "process_network_receive_bytes_total",
             Type::Counter,
-            "Bytes that this machine received.",
+            "Bytes received in the process's network namespace.",
             process.network_received_bytes,
         ),
         (
             "process_network_transmit_bytes_total",
             Type::Counter,
-            "Bytes that this machine sent.",
+            "Bytes sent in the process's network namespace.",
             process.network_sent_bytes,
         ),
     ];

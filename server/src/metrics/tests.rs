@@ -177,7 +177,7 @@ fn every_family_has_the_type_labels_and_buckets_of_etcds() {
 
 #[test]
 fn the_documentation_names_exactly_the_metrics_that_are_absent() {
-    let documentation = include_str!("../../../docs/compatibility.md");
+    let documentation = include_str!("../../../docs/reference/compatibility.md");
     let section = { documentation.split("## Metrics").nth(1) }.expect("there is such a section");
     let (real, shown) = (real(), shown_families());
     let mut absent = BTreeSet::new();

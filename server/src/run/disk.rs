@@ -25,7 +25,7 @@ pub(super) fn open_disk(config: &Config, activity: Activity) -> Result<MmapDisk,
     let refused = |error: DiskError| StartError::DataDirectory {
         path: config.data_dir.clone(),
         error: match error.kind {
-            DiskErrorKind::Locked => format!("it is in use by another process ({error})"),
+            DiskErrorKind::Locked => format!("already in use by another process ({error})"),
             _ => error.to_string(),
         },
     };
@@ -33,7 +33,8 @@ pub(super) fn open_disk(config: &Config, activity: Activity) -> Result<MmapDisk,
     let mut disk = disk.noting(activity);
     if config.unsafe_no_fsync {
         warn!(
-            "nothing is synced (--unsafe-no-fsync): a power cut loses acknowledged writes, or all data"
+            "fsync is disabled (--unsafe-no-fsync): a power loss can lose acknowledged writes or \
+             all data"
         );
         disk = disk.without_syncs();
     }
@@ -59,13 +60,15 @@ fn open_wal_directory(disk: &mut MmapDisk, options: &wal::Options) -> Result<(),
     if !has_wal(options)? {
         if has_wal(&default)? {
             return Err(format!(
-                "it holds no WAL, but {} does; move the *.wal files there, or omit the flag",
+                "the directory holds no WAL, but {} does; move the *.wal files to the --wal-dir \
+                 directory, or omit the flag",
                 disk.root().join(&default.directory).display()
             ));
         }
         if disk.root().join(checkpoint::DATABASE).exists() {
             return Err(format!(
-                "it holds no WAL, but {} exists; check the path, and that its volume is mounted",
+                "the directory holds no WAL, but {} exists; check that the path is correct and \
+                 that its volume is mounted",
                 checkpoint::DATABASE
             ));
         }
@@ -75,8 +78,8 @@ fn open_wal_directory(disk: &mut MmapDisk, options: &wal::Options) -> Result<(),
         Path::new(&options.directory),
     ) {
         return Err(format!(
-            "it holds the WAL from before the data directory was restored, which would undo the \
-             restore; replace its *.wal files with those in {}",
+            "the directory holds the WAL from before the data directory was restored, which would \
+             undo the restore; replace its *.wal files with those in {}",
             disk.root().join(&default.directory).display()
         ));
     }
@@ -86,7 +89,7 @@ fn open_wal_directory(disk: &mut MmapDisk, options: &wal::Options) -> Result<(),
         .and_then(|()| disk.lock_wal_directory(directory));
     opened.map_err(|error| match error.kind {
         DiskErrorKind::Locked => {
-            "it is in use by another process; each member needs its own".into()
+            "already in use by another process; each member needs its own WAL directory".into()
         }
         _ => error.message,
     })
@@ -122,7 +125,7 @@ pub(super) fn log_options(config: &Config, tuning: Tuning) -> Result<wal::Option
     let absolute: PathBuf = std::path::absolute(directory)?.components().collect();
     let directory = absolute.to_str().ok_or_else(|| StartError::DataDirectory {
         path: absolute.clone(),
-        error: "its name is not UTF-8".to_owned(),
+        error: "the path is not valid UTF-8".to_owned(),
     })?;
     Ok(wal::Options {
         directory: directory.to_owned(),

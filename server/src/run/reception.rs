@@ -71,7 +71,9 @@ impl Reception {
                             closed.clone(),
                         ))
                     }
-                    Err(error) => debug!(%error, "nobody answers probes during the start"),
+                    Err(error) => {
+                        debug!(%error, "cannot serve health probes on this listener during startup")
+                    }
                 }
             }
             while doors.join_next().await.is_some() {}
@@ -147,7 +149,7 @@ async fn answer(stream: impl AsyncRead + AsyncWrite + Unpin, vitals: &Vitals) {
         .half_close(true)
         .serve_connection(TokioIo::new(stream), page);
     if let Err(error) = served.await {
-        debug!(%error, "a probe has ended early");
+        debug!(%error, "health probe connection closed with an error");
     }
 }
 

@@ -134,7 +134,11 @@ where
                     if let Some(refusal) = refused(&error) {
                         return Err(refusal);
                     }
-                    debug!(leader = leader.0, error = %error, "the leader did not answer")
+                    debug!(
+                        leader = leader.0,
+                        error = %error,
+                        "cannot forward the request to the leader"
+                    )
                 }
             },
             _ => {}
@@ -151,7 +155,7 @@ where
 }
 
 fn mismatch() -> RequestError {
-    RequestError::Other("quorate: the node answered another kind of request".into())
+    RequestError::Other("quorate: internal error: unexpected response type".into())
 }
 
 #[cfg(test)]

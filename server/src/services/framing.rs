@@ -8,7 +8,8 @@ use tonic::Status;
 pub(super) fn prefix(len: usize) -> Result<[u8; FRAME_HEADER_BYTES], Status> {
     let Ok([a, b, c, d]) = u32::try_from(len).map(u32::to_be_bytes) else {
         return Err(Status::resource_exhausted(format!(
-            "quorate: the answer has {len} bytes, and a message of gRPC has 4 GiB at most: set a limit, and read the rest from the last key on"
+            "quorate: the response has {len} bytes, which exceeds gRPC's 4 GiB message limit; set \
+             a limit on the request and read the range in pages"
         )));
     };
     Ok([0, a, b, c, d])

@@ -282,7 +282,7 @@ fn gone() -> DiskError {
         operation: "send",
         path: "backup".to_owned(),
         kind: DiskErrorKind::Failed,
-        message: "the client has gone".to_owned(),
+        message: "the client disconnected".to_owned(),
     }
 }
 

@@ -359,6 +359,6 @@ pub(super) async fn beside<T: Send + 'static>(
 ) -> Result<T, Status> {
     match tokio::task::spawn_blocking(at_its_cost(read)).await {
         Ok(read) => read.map_err(|error| status(&error)),
-        Err(_) => Err(Status::internal("quorate: the read was cut off")),
+        Err(_) => Err(Status::internal("quorate: the read was aborted")),
     }
 }

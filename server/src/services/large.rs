@@ -86,7 +86,9 @@ pub(super) async fn encode(
     }));
     let frames = match encoded.await {
         Ok(frames) => frames,
-        Err(_) => vec![Err(Status::internal("quorate: the answer was cut off"))],
+        Err(_) => vec![Err(Status::internal(
+            "quorate: encoding of the response was aborted",
+        ))],
     };
     let body = StreamBody::new(stream::iter(frames));
     Ok(Response::from_parts(head, Body::new(body)))

@@ -236,5 +236,5 @@ fn status(error: &RequestError) -> Status {
 
 /// The status of an answer of another kind than the request: a bug, but no reason to end the process.
 fn mismatch() -> Status {
-    Status::internal("quorate: the node answered another kind of request")
+    Status::internal("quorate: internal error: unexpected response type")
 }

@@ -184,7 +184,7 @@ impl Sending {
                     return Ok(Some(self.message(Bytes::copy_from_slice(&digest))));
                 }
                 Some(Piece::Failed(reason)) => return Err(unmade(&reason)),
-                None => return Err(unmade("cut off")),
+                None => return Err(unmade("the snapshot writer stopped unexpectedly")),
             }
         }
     }
@@ -205,6 +205,6 @@ fn unreadable(error: &io::Error) -> Status {
 
 fn unmade(reason: &str) -> Status {
     status(&RequestError::Other(
-        format!("quorate: cannot make the image: {reason}").into(),
+        format!("quorate: cannot create the snapshot: {reason}").into(),
     ))
 }

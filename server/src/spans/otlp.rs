@@ -111,7 +111,10 @@ impl Spans {
     /// Sends what waits, for a moment.
     pub fn close(&self) {
         if let Err(error) = self.provider.shutdown_with_timeout(FLUSH_MAX) {
-            tracing::warn!(%error, "the last spans may be lost");
+            tracing::warn!(
+                %error,
+                "cannot flush trace spans at shutdown; the last spans may be lost"
+            );
         }
     }
 }

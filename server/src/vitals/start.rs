@@ -39,10 +39,10 @@ impl Phase {
     /// What the member does, for people.
     pub fn words(self) -> &'static str {
         match self {
-            Self::Directory => "taking the data directory",
-            Self::Log => "reading the log",
+            Self::Directory => "opening the data directory",
+            Self::Log => "reading the WAL",
             Self::Checkpoint => "reading the checkpoint",
-            Self::Others => "asking the other members",
+            Self::Others => "contacting the other members",
             Self::Cluster => "waiting for the cluster",
         }
     }

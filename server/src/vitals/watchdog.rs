@@ -112,7 +112,7 @@ impl Watchdog {
                 took,
                 "without-progress" = seconds(stuck),
                 remedy = DISK_REMEDY,
-                "the start does not get on"
+                "startup is not making progress"
             );
         }
     }
@@ -126,7 +126,7 @@ impl Watchdog {
             self.sync_next = lasts * 2;
             warn!(
                 remedy = DISK_REMEDY,
-                "sync in flight for {} s: the disk does not answer",
+                "WAL fsync in flight for {} s: the disk is not responding",
                 lasts.as_secs()
             );
         }
@@ -149,9 +149,9 @@ impl Watchdog {
                 thread,
                 waited = duration_text(usage.waited),
                 ran = duration_text(usage.ran),
-                remedy = "other programs, or a limit of its container, take the processor from the member: give it more, or \
-                          move them away",
-                "waiting for a processor, not for the disk"
+                remedy = "other processes or a container CPU limit are starving the member; give \
+                          it more CPU or move the other processes",
+                "CPU starvation: a thread is waiting for CPU time, not for the disk"
             );
         }
     }
@@ -189,15 +189,14 @@ impl Watchdog {
     }
 }
 
-const DISK_REMEDY: &str = "see what else uses the disk (iostat -x 1) and whether it fails (dmesg); a member needs a disk \
-                           that syncs within 10 ms";
+const DISK_REMEDY: &str = "check for competing disk I/O (iostat -x 1) and for disk errors (dmesg); \
+                           a member needs an fsync latency under 10 ms";
 
 fn tell_of_certificate(side: &str, path: &Path, left: i64) {
-    let remedy =
-        "put the new certificate and its key in the place of the old files; no restart is needed";
+    let remedy = "overwrite the certificate and key files with renewed ones; no restart is needed";
     let path = path.display();
     if left < 0 {
-        error!(%path, side, remedy, "the certificate has expired: connections fail");
+        error!(%path, side, remedy, "the certificate has expired; TLS handshakes will fail");
     } else if left < 2 * 24 * 3600 {
         warn!(%path, side, remedy, "the certificate expires in {} hours", left / 3600);
     } else {
@@ -251,8 +250,9 @@ mod tests {
             watchdog.look(at(31), UNIX_EPOCH);
             watchdog.look(at(32), UNIX_EPOCH);
         });
-        let expected = [2, 4, 8, 16, 2]
-            .map(|seconds| format!("sync in flight for {seconds} s: the disk does not answer"));
+        let expected = [2, 4, 8, 16, 2].map(|seconds| {
+            format!("WAL fsync in flight for {seconds} s: the disk is not responding")
+        });
         assert_eq!(told, expected);
     }
 
@@ -268,7 +268,7 @@ mod tests {
             }
         });
         let still = "still starting";
-        let last = "the start does not get on";
+        let last = "startup is not making progress";
         assert_eq!(told, [still, still, still, still, still, last]);
     }
 
@@ -292,7 +292,7 @@ mod tests {
             told,
             [
                 "the certificate expires in 15 days",
-                "the certificate has expired: connections fail"
+                "the certificate has expired; TLS handshakes will fail"
             ]
         );
         let [shown] = &vitals.certificates()[..] else {

@@ -164,10 +164,8 @@ async fn a_learner_votes_without_an_operator_if_a_flag_says_so() {
     let mut learner = Member::joining(std::slice::from_ref(&first), 1);
     let id = add(&first, &learner, true).await;
     learner.start();
-    first.wait_for_log(&format!(
-        "this leader decides by itself to promote learner {id:x}"
-    ));
-    first.wait_for_log("the learner has kept up for ");
+    first.wait_for_log(&format!("the leader decided to promote learner {id:x}"));
+    first.wait_for_log("the learner has been in sync for ");
     let mut asked = learner.maintenance().await;
     while { asked.status(pb::StatusRequest {}).await }.is_ok_and(|it| it.get_ref().is_learner) {}
     // Both are needed for it now.

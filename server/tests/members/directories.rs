@@ -146,7 +146,10 @@ fn an_empty_wal_directory_does_not_hide_the_members_wal() {
     member.kill();
     let wal = tempfile::tempdir().unwrap();
     let log = refusal(&mut member.with(&["--wal-dir", wal.path().to_str().unwrap()]));
-    assert!(log.contains("move the *.wal files there"), "{log}");
+    assert!(
+        log.contains("move the *.wal files to the --wal-dir"),
+        "{log}"
+    );
     assert!(!has_segment(wal.path()));
 }
 

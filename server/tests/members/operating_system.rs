@@ -49,7 +49,7 @@ fn put(key: &'static str) -> pb::PutRequest {
 async fn without_syncs_a_member_says_so_and_keeps_what_it_has_when_it_is_killed() {
     let mut member = Member::cluster(1).remove(0).with(&["--unsafe-no-fsync"]);
     member.start();
-    member.wait_for_log("nothing is synced");
+    member.wait_for_log("fsync is disabled");
     let written = member.kv().await.put(put("k")).await.expect("it is legal");
     let revision = written
         .into_inner()

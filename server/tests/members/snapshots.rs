@@ -27,7 +27,7 @@ async fn a_follower_that_was_away_past_the_purge_gets_a_snapshot_even_if_it_is_k
         };
         kv.put(put).await.expect("two of three are a quorum");
     }
-    members[leader].wait_for_log("purged log files");
+    members[leader].wait_for_log("purged WAL files");
 
     members[away].launch();
     members[away].wait_for_log("receiving database snapshot");

@@ -36,7 +36,7 @@ fn an_image_without_a_log_is_not_taken_for_an_empty_directory() {
     std::fs::remove_dir_all(member.data_dir().join("member/wal")).expect("the log is there");
     let log = refused(&mut member);
     assert!(
-        log.contains("member/snap/db is there, but member/wal holds no log"),
+        log.contains("member/snap/db exists, but member/wal has no WAL"),
         "{log}"
     );
 }

@@ -21,13 +21,13 @@ async fn two_processes_with_the_data_of_one_member_are_noticed_by_the_others() {
     members[2].start();
     put(&members[0], "between").await;
     assert!(
-        !members[0].has_logged("the data of one member"),
+        !members[0].has_logged("using the same member ID"),
         "a restart is none"
     );
 
     rival.launch();
     for member in &members[..2] {
-        member.wait_for_log("two processes run with the data of one member");
+        member.wait_for_log("two processes are using the same member ID");
     }
     rival.kill();
     put(&members[0], "after").await;

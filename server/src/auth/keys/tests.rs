@@ -80,7 +80,7 @@ fn keys_that_do_not_belong_together_are_refused() {
         ("RS256", None, Some("nonsense")),
     ] {
         assert!(
-            error(method, public, private).contains("cannot be read"),
+            error(method, public, private).contains("auth: cannot read the"),
             "{method}"
         );
     }

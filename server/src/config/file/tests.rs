@@ -68,32 +68,32 @@ fn values_of_the_wrong_kind_are_refused_with_key_and_line() {
     for (text, want) in [
         (
             "heartbeat-interval: \"1OO\"",
-            "configuration file: heartbeat-interval: a whole number is expected, not \"1OO\" (line 1)",
+            "configuration file: heartbeat-interval: expected an integer, found \"1OO\" (line 1)",
         ),
         (
             "name: a\nmax-concurrent-streams: -1",
-            "configuration file: max-concurrent-streams: a number from 0 to 4294967295 is expected, not \"-1\" (line 2)",
+            "configuration file: max-concurrent-streams: expected a number from 0 to 4294967295, found \"-1\" (line 2)",
         ),
         (
             "quota-backend-bytes: 1.5",
-            "configuration file: quota-backend-bytes: a whole number is expected, not \"1.5\" (line 1)",
+            "configuration file: quota-backend-bytes: expected an integer, found \"1.5\" (line 1)",
         ),
         (
             "name: [a]",
-            "configuration file: name: a single value is expected (line 1)",
+            "configuration file: name: expected a single value (line 1)",
         ),
         (
             "pre-vote: maybe",
-            "configuration file: pre-vote: true or false is expected, not \"maybe\" (line 1)",
+            "configuration file: pre-vote: expected true or false, found \"maybe\" (line 1)",
         ),
         (
             "grpc-keepalive-interval: 10x",
-            "configuration file: grpc-keepalive-interval: a whole number of nanoseconds, or a duration such as 10m, \
-             is expected, not \"10x\" (line 1)",
+            "configuration file: grpc-keepalive-interval: expected a duration such as 10m or an \
+             integer number of nanoseconds, found \"10x\" (line 1)",
         ),
         (
             "log-outputs: {a: b}",
-            "configuration file: log-outputs: a list of texts is expected (line 1)",
+            "configuration file: log-outputs: expected a list of strings (line 1)",
         ),
         (
             "\nlisten-peer-urls: foo",
@@ -105,16 +105,16 @@ fn values_of_the_wrong_kind_are_refused_with_key_and_line() {
         ),
         (
             "peer-transport-security: 5",
-            "invalid peer-transport-security: keys with values are expected (line 1)",
+            "invalid peer-transport-security: expected a mapping of keys to values (line 1)",
         ),
         (
             "- a",
-            "invalid configuration file: keys with values are expected (line 1)",
+            "invalid configuration file: expected a mapping of keys to values (line 1)",
         ),
         // A space that does not break, from a web page.
         (
             "name:\u{a0}a",
-            "invalid configuration file: keys with values are expected (line 1)",
+            "invalid configuration file: expected a mapping of keys to values (line 1)",
         ),
         (
             "discovery-config:\n  token: t",
@@ -127,7 +127,7 @@ fn values_of_the_wrong_kind_are_refused_with_key_and_line() {
     assert!(error("a:\n\tb: c").ends_with("line 2 is indented with a tab, use spaces"));
     let copied = error("data-dir: d\nname:\u{a0}m1\n");
     assert!(
-        copied.ends_with("line 2 has a non-breaking space, which is none in YAML"),
+        copied.ends_with("line 2 contains a non-breaking space, replace it with a normal space"),
         "{copied}"
     );
 }
@@ -319,7 +319,7 @@ fn a_file_may_be_saved_by_any_editor() {
         assert_eq!(read(bytes).unwrap().text("name"), "m1");
     }
     let error = read(b"data-dir: d\nname: \xe9\n").unwrap_err().0;
-    assert!(error.contains("c.yml: line 2: the byte 0xe9"), "{error}");
+    assert!(error.contains("c.yml: line 2: byte 0xe9"), "{error}");
 }
 
 #[test]

@@ -100,7 +100,9 @@ fn parse_libyaml(text: &str) -> Result<Option<Node>, String> {
             Event::StreamStart { .. } | Event::DocumentStart { .. } => Ok(()),
             // etcd silently drops every setting from here on, which may include those for TLS.
             Event::DocumentEnd { implicit: true } if parser.parse().is_err() => Err(
-                "unexpected text after the settings; indent all top-level keys alike".to_owned(),
+                "unexpected text after the settings; use the same indentation for all top-level \
+                 keys"
+                    .to_owned(),
             ),
             Event::DocumentEnd { .. } | Event::StreamEnd => return Ok(tree.root),
         }
@@ -165,7 +167,7 @@ impl Builder {
                 let bytes = BASE64_STANDARD.decode(text.replace('\n', "")).ok();
                 let text = bytes.and_then(|bytes| String::from_utf8(bytes).ok());
                 Data::Scalar(
-                    text.ok_or("a !!binary value must be text in base64")?
+                    text.ok_or("a !!binary value must be base64-encoded text")?
                         .into(),
                 )
             }
@@ -218,7 +220,9 @@ impl Builder {
 
 fn check_depth(depth: usize) -> Result<(), String> {
     if depth > DEPTH_MAX {
-        return Err(format!("values are nested more than {DEPTH_MAX} deep"));
+        return Err(format!(
+            "values are nested more than {DEPTH_MAX} levels deep"
+        ));
     }
     Ok(())
 }

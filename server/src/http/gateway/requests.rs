@@ -89,7 +89,7 @@ where
         };
         if json.len() + piece.len() > bytes_max {
             return Err(Status::resource_exhausted(format!(
-                "quorate: the request has more than {bytes_max} bytes of JSON"
+                "quorate: the JSON request is larger than {bytes_max} bytes"
             )));
         }
         json.extend_from_slice(piece);
@@ -118,7 +118,7 @@ impl http_body::Body for Requests {
                     break;
                 }
                 Err(error) => {
-                    debug!(error = error.message(), "request cannot be read");
+                    debug!(error = error.message(), "cannot read the request");
                     break;
                 }
             }

@@ -43,7 +43,7 @@ impl Lines {
         self.buffer.extend_from_slice(&collected.to_bytes());
         let message = self
             .take()?
-            .ok_or_else(|| Status::internal("quorate: the service gave no response"))?;
+            .ok_or_else(|| Status::internal("quorate: the gRPC service returned no response"))?;
         let mut text = Vec::new();
         write_json(&message, &mut text)?;
         Ok(text.into())

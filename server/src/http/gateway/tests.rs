@@ -255,7 +255,7 @@ async fn a_body_beyond_the_limit_is_refused_before_its_end() {
     let refusal = read_all(body, 1_000).await.expect_err("it has no end");
     assert_eq!(
         refusal.message(),
-        "quorate: the request has more than 1000 bytes of JSON"
+        "quorate: the JSON request is larger than 1000 bytes"
     );
 }
 

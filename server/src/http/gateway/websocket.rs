@@ -162,7 +162,7 @@ impl Talk {
         let upgraded = match self.upgrade.await {
             Ok(upgraded) => upgraded,
             Err(error) => {
-                debug!(error = %error, "websocket did not begin");
+                debug!(error = %error, "websocket upgrade failed");
                 return;
             }
         };

@@ -10,22 +10,23 @@ type Column = (&'static str, &'static str, fn(&Cost) -> f64);
 const COLUMNS: [Column; 4] = [
     (
         "quorate_client_processor_ratio",
-        "Seconds in which threads worked for a client, each second of the last minute; the ten with the most.",
+        "Thread time spent on a client, in seconds per second over the last minute. Only the ten \
+         most expensive clients are listed.",
         |cost| cost.time.as_secs_f64(),
     ),
     (
         "quorate_client_requests_per_second",
-        "Requests of these clients.",
+        "Requests per second over the last minute, for the ten most expensive clients.",
         |cost| cost.requests as f64,
     ),
     (
         "quorate_client_received_bytes_per_second",
-        "Bytes from these clients.",
+        "Bytes per second received over the last minute, for the ten most expensive clients.",
         |cost| cost.received_bytes as f64,
     ),
     (
         "quorate_client_sent_bytes_per_second",
-        "Bytes to these clients.",
+        "Bytes per second sent over the last minute, for the ten most expensive clients.",
         |cost| cost.sent_bytes as f64,
     ),
 ];

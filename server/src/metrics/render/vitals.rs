@@ -17,7 +17,7 @@ pub(super) fn write_vitals(vitals: &Vitals, out: &mut Exposition) {
         out.number(
             "quorate_start_phase_seconds",
             Type::Gauge,
-            "How long each phase of the start took, or has taken so far.",
+            "Duration of each startup phase in seconds, including the phase in progress.",
             &[("phase", phase.name())],
             took.as_secs_f64(),
         );
@@ -25,12 +25,12 @@ pub(super) fn write_vitals(vitals: &Vitals, out: &mut Exposition) {
     let now = since_first_asked();
     out.gauge(
         "quorate_wal_sync_in_flight_seconds",
-        "For how long the log has been waiting for its disk; 0 when it is not.",
+        "Elapsed time of the WAL fsync in progress, in seconds; 0 if there is none.",
         vitals.syncs.in_flight(now).as_secs_f64(),
     );
     out.gauge(
         "quorate_wal_sync_longest_seconds",
-        "The longest wait of the log for its disk in the last minute.",
+        "Longest WAL fsync in the last minute, in seconds.",
         vitals.syncs.longest(now).as_secs_f64(),
     );
     out.gauge(
@@ -54,7 +54,7 @@ pub(super) fn write_vitals(vitals: &Vitals, out: &mut Exposition) {
         out.number(
             "quorate_processor_wait_seconds_total",
             Type::Counter,
-            "How long a thread had something to do and no processor.",
+            "Time that a thread was runnable but waiting for a CPU, in seconds.",
             &[("thread", thread)],
             usage.waited.as_secs_f64(),
         );
@@ -63,7 +63,7 @@ pub(super) fn write_vitals(vitals: &Vitals, out: &mut Exposition) {
         out.number(
             "quorate_processor_waiting_ratio",
             Type::Gauge,
-            "The share of its time with work that a thread waited for a processor, in the last minute.",
+            "Fraction of a thread's runnable time spent waiting for a CPU in the last minute.",
             &[("thread", thread)],
             usage.waiting(),
         );
@@ -72,12 +72,12 @@ pub(super) fn write_vitals(vitals: &Vitals, out: &mut Exposition) {
         for (name, help, moment) in [
             (
                 "quorate_certificate_begin_timestamp_seconds",
-                "From when the member's certificate is valid, in seconds since 1970.",
+                "Start of the TLS certificate's validity, as a Unix timestamp in seconds.",
                 certificate.begins,
             ),
             (
                 "quorate_certificate_end_timestamp_seconds",
-                "Until when the member's certificate is valid, in seconds since 1970.",
+                "Expiration of the TLS certificate, as a Unix timestamp in seconds.",
                 certificate.ends,
             ),
         ] {

@@ -22,7 +22,7 @@ impl Metrics {
                 let durations = self.work.apply_duration(index, succeeded);
                 if durations.count() > 0 {
                     let labels = [("op", *operation), ("success", success), ("version", "v3")];
-                    let help = "How long requests took to be applied, in seconds.";
+                    let help = "Time to apply a request, in seconds.";
                     out.histogram(
                         "etcd_server_apply_duration_seconds",
                         help,
@@ -34,17 +34,17 @@ impl Metrics {
         }
         out.counter(
             "etcd_server_slow_apply_total",
-            "Requests that took long to be applied.",
+            "Number of requests that took longer than --warning-apply-duration to apply.",
             self.work.slow_applies.value(),
         );
         out.counter(
             "etcd_server_heartbeat_send_failures_total",
-            "Heartbeats of this leader that left late.",
+            "Number of heartbeats that this member sent late as leader.",
             self.work.counts().heartbeats_late,
         );
         out.gauge(
             "etcd_disk_wal_write_bytes_total",
-            "Bytes written to the log.",
+            "Bytes written to the WAL.",
             self.work.wal_bytes.value() as f64,
         );
     }
@@ -53,19 +53,23 @@ impl Metrics {
         let store = self.work.counts().store;
         out.counter(
             "etcd_mvcc_range_total",
-            "Ranges that were read.",
+            "Number of range operations.",
             self.threads.sum(|thread| &thread.ranges) + store.ranges,
         );
-        out.counter("etcd_mvcc_put_total", "Keys put.", store.puts);
-        out.counter("etcd_mvcc_delete_total", "Ranges deleted.", store.deletes);
+        out.counter("etcd_mvcc_put_total", "Number of puts.", store.puts);
+        out.counter(
+            "etcd_mvcc_delete_total",
+            "Number of deletes.",
+            store.deletes,
+        );
         out.counter(
             "etcd_mvcc_txn_total",
-            "Transactions of more than one operation.",
+            "Number of transactions with more than one operation.",
             store.txns,
         );
         out.gauge(
             "etcd_debugging_mvcc_total_put_size_in_bytes",
-            "Bytes of keys and values that were put.",
+            "Total size of the keys and values written by puts, in bytes.",
             store.put_bytes as f64,
         );
     }
@@ -75,22 +79,22 @@ impl Metrics {
         for (name, help, count) in [
             (
                 "etcd_debugging_lease_granted_total",
-                "Leases granted.",
+                "Number of leases granted.",
                 counts.leases_granted,
             ),
             (
                 "etcd_debugging_lease_revoked_total",
-                "Leases revoked.",
+                "Number of leases revoked.",
                 counts.leases_revoked,
             ),
             (
                 "etcd_debugging_lease_renewed_total",
-                "Leases renewed by this leader.",
+                "Number of lease renewals handled by this member as leader.",
                 counts.leases_renewed,
             ),
             (
                 "etcd_debugging_server_lease_expired_total",
-                "Leases that this leader let end.",
+                "Number of leases that expired while this member was leader.",
                 counts.leases_expired,
             ),
         ] {
@@ -98,7 +102,7 @@ impl Metrics {
         }
         out.histogram(
             "etcd_debugging_lease_ttl_total",
-            "The TTLs of granted leases, in seconds.",
+            "TTLs of granted leases, in seconds.",
             &[],
             &lease_ttls(&counts),
         );
@@ -107,17 +111,17 @@ impl Metrics {
     fn write_compactions(&self, out: &mut Exposition) {
         out.counter(
             "etcd_debugging_mvcc_db_compaction_keys_total",
-            "Rows that compactions removed.",
+            "Number of key revisions removed by compaction.",
             self.work.counts().store.rows_compacted,
         );
         out.gauge(
             "etcd_debugging_mvcc_db_compaction_last",
-            "When the last compaction ended, in seconds since 1970.",
+            "End of the last compaction, as a Unix timestamp in seconds.",
             self.work.compaction_ended.value() as f64,
         );
         out.histogram(
             "etcd_debugging_mvcc_db_compaction_total_duration_milliseconds",
-            "How long compactions took, in milliseconds.",
+            "Compaction duration in milliseconds.",
             &[],
             &self.work.compaction.snapshot(),
         );
@@ -126,33 +130,33 @@ impl Metrics {
     fn write_watches(&self, gauges: &Gauges, out: &mut Exposition) {
         out.gauge(
             "etcd_debugging_mvcc_pending_events_total",
-            "Events that wait for their watch streams.",
+            "Number of events waiting to be sent to watchers.",
             gauges.events_pending as f64,
         );
         out.counter(
             "etcd_debugging_mvcc_events_total",
-            "Events handed to watch streams.",
+            "Number of events sent to watch streams.",
             self.threads.sum(|thread| &thread.events),
         );
         for (name, help, durations) in [
             (
                 "etcd_debugging_server_watch_send_loop_watch_stream_duration_seconds",
-                "How long responses with events took to be made, in seconds.",
+                "Time to build a watch response with events, in seconds.",
                 self.threads.histogram(|thread| &thread.watch_response),
             ),
             (
                 "etcd_debugging_server_watch_send_loop_watch_stream_duration_per_event_seconds",
-                "How long that took for each event, in seconds.",
+                "Time to build a watch response, per event, in seconds.",
                 self.threads.histogram(|thread| &thread.watch_event),
             ),
             (
                 "etcd_debugging_server_watch_send_loop_control_stream_duration_seconds",
-                "How long answers to creations and cancellations took to be made, in seconds.",
+                "Time to build the response to a watch create or cancel request, in seconds.",
                 self.threads.histogram(|thread| &thread.watch_control),
             ),
             (
                 "etcd_debugging_server_watch_send_loop_progress_duration_seconds",
-                "How long progress notifications took to be made, in seconds.",
+                "Time to build a watch progress notification, in seconds.",
                 self.threads.histogram(|thread| &thread.watch_progress),
             ),
         ] {
@@ -167,7 +171,7 @@ impl Metrics {
         ] {
             if broken > 0 {
                 let labels = [("API", api), ("Type", "receive")];
-                let help = "Streams of clients that broke.";
+                let help = "Number of client streams that failed.";
                 out.number(
                     "etcd_network_server_stream_failures_total",
                     Type::Counter,
@@ -183,35 +187,35 @@ impl Metrics {
         let (defragmentations, under_way) = self.work.defragmentations();
         out.histogram(
             "etcd_disk_backend_defrag_duration_seconds",
-            "How long calls for a defragmentation took, in seconds.",
+            "Duration of Defragment calls in seconds.",
             &[],
             &defragmentations,
         );
         out.histogram(
             "etcd_disk_backend_defrag_blocking_duration_seconds",
-            "How long defragmentations kept requests from being served, in seconds.",
+            "Time for which defragmentation blocked requests, in seconds.",
             &[],
             &self.work.defragmentations_blocking(),
         );
         out.gauge(
             "etcd_disk_defrag_inflight",
-            "Defragmentations that are under way.",
+            "Number of defragmentations in progress.",
             under_way as f64,
         );
         for (name, help, durations) in [
             (
                 "etcd_disk_backend_snapshot_duration_seconds",
-                "How long images took to be made and read by who asked for them, in seconds.",
+                "Time to create a snapshot and stream it to the client, in seconds.",
                 &self.work.image_sent,
             ),
             (
                 "etcd_snap_db_save_total_duration_seconds",
-                "How long it took to store received images, in seconds.",
+                "Time to save a snapshot received from the leader, in seconds.",
                 &self.work.image_saved,
             ),
             (
                 "etcd_snap_db_fsync_duration_seconds",
-                "How long syncs of received images took, in seconds.",
+                "Time to fsync a snapshot received from the leader, in seconds.",
                 &self.work.image_synced,
             ),
         ] {
@@ -219,7 +223,7 @@ impl Metrics {
         }
         out.gauge(
             "etcd_server_snapshot_apply_in_progress_total",
-            "1 while a received image is taken in.",
+            "1 while a snapshot from the leader is being loaded, 0 otherwise.",
             self.work.installing.value() as f64,
         );
     }
@@ -227,14 +231,14 @@ impl Metrics {
     fn write_learners(&self, out: &mut Exposition) {
         out.counter(
             "etcd_server_learner_promote_successes",
-            "Learners that were promoted here.",
+            "Number of successful learner promotions on this member.",
             self.work.promotions.value(),
         );
         for (reason, count) in self.work.promotions_refused() {
             out.number(
                 "etcd_server_learner_promote_failures",
                 Type::Counter,
-                "Promotions that were refused here.",
+                "Number of learner promotions rejected by this member, by reason.",
                 &[("Reason", &reason)],
                 count as f64,
             );
@@ -250,32 +254,35 @@ impl Metrics {
         let behind = backups.behind();
         out.gauge(
             "quorate_backup_behind_seconds",
-            "How old the oldest write is that this leader has yet to back up; 0 if there is none.",
+            "Age of the oldest write that this leader has not yet backed up, in seconds; 0 if \
+             there is none.",
             behind.map_or(0.0, |since| since.elapsed().as_secs_f64()),
         );
         out.counter(
             "quorate_backup_failures_total",
-            "Attempts to write the backup that failed.",
+            "Number of failed attempts to write to the backup target.",
             backups.failures.value(),
         );
         out.counter(
             "quorate_backup_losses_total",
-            "Times that objects were missing from the backup, or entries were purged before their upload.",
+            "Number of times that backup history was lost: objects were missing from the target, \
+             or entries were purged before upload.",
             backups.losses.value(),
         );
         out.gauge(
             "quorate_backup_conflict",
-            "Whether another cluster with the same id interferes with this leader's backups.",
+            "1 if another cluster with the same ID is writing to this leader's backup target.",
             backups.conflict.value() as f64,
         );
         out.gauge(
             "quorate_backup_image_timestamp_seconds",
-            "When this member took its last full image that is in the backup, in seconds since 1970.",
+            "Time of the last full snapshot that this member backed up, as a Unix timestamp in \
+             seconds.",
             backups.image_taken.value() as f64,
         );
         out.counter(
             "quorate_backup_written_bytes_total",
-            "Bytes that the place of the backups has taken.",
+            "Bytes written to the backup target.",
             backups.bytes.value(),
         );
     }
@@ -285,42 +292,42 @@ impl Metrics {
         self.write_backups(out);
         out.counter(
             "quorate_backup_spilled_bytes_total",
-            "Bytes of backups that clients did not take in time, so that they went through a file.",
+            "Snapshot bytes spilled to a temporary file because the client read too slowly.",
             self.work.backup_spilled.value(),
         );
         out.histogram(
             "quorate_checkpoint_duration_seconds",
-            "How long checkpoints of the data took, in seconds.",
+            "Time to write a checkpoint, in seconds.",
             &[],
             &self.checkpoint.snapshot(),
         );
         out.histogram(
             "quorate_consensus_batch_inputs",
-            "Inputs that the node took in one go.",
+            "Number of inputs (such as requests and peer messages) per batch in the Raft loop.",
             &[],
             &self.work.consensus_batch.snapshot(),
         );
         out.gauge(
             "quorate_consensus_inputs_waiting",
-            "Inputs that wait for the node.",
+            "Number of inputs (such as requests and peer messages) queued for the Raft loop.",
             gauges.consensus_waiting as f64,
         );
         out.number(
             "quorate_log_last_index",
             Type::Gauge,
-            "The last entry of the log, whether it is committed or not, by its term.",
+            "Index of the last Raft log entry, committed or not; the term label is its term.",
             &[("term", &gauges.last_term.to_string())],
             gauges.last as f64,
         );
         out.histogram(
             "quorate_wal_batch_writes",
-            "Writes that one sync of the log covered.",
+            "Number of writes per WAL fsync.",
             &[],
             &self.work.wal_batch.snapshot(),
         );
         out.gauge(
             "quorate_watch_lag_revisions",
-            "Revisions that the watcher which is most behind has yet to see.",
+            "Number of revisions by which the slowest watcher is behind.",
             gauges.watch_lag as f64,
         );
     }
@@ -355,14 +362,14 @@ fn write_direction(
     }
     let labels = [label];
     let succeeded = snapshots.succeeded.value() as f64;
-    let help = "Images that arrived.";
+    let help = "Number of successful snapshot transfers.";
     out.number(success, Type::Counter, help, &labels, succeeded);
     let failed = snapshots.failed.value() as f64;
-    let help = "Images that did not arrive.";
+    let help = "Number of failed snapshot transfers.";
     out.number(failures, Type::Counter, help, &labels, failed);
     let in_flight = snapshots.in_flight.value() as f64;
-    let help = "Images on their way.";
+    let help = "Number of snapshot transfers in progress.";
     out.number(inflights, Type::Gauge, help, &labels, in_flight);
-    let help = "How long images took on their way, in seconds.";
+    let help = "Duration of snapshot transfers in seconds.";
     out.histogram(duration, help, &labels, &snapshots.duration.snapshot());
 }

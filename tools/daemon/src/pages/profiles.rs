@@ -22,34 +22,28 @@ const SECONDS_DEFAULT: u64 = 30;
 
 /// Go's profiles, and what to look at instead of those that are not here.
 const PROFILES: [(&str, &str); 11] = [
-    (
-        "allocs",
-        "memory is not taken from a garbage collector, and allocations are not counted",
-    ),
+    ("allocs", "Quorate does not track allocations"),
     (
         "block",
-        "threads wait in queues of their own; see the metrics quorate_consensus_... and quorate_wal_...",
+        "blocking is not profiled; see the quorate_consensus_* and quorate_wal_* metrics",
     ),
     ("cmdline", ""),
     (
         "goroutine",
-        "there are no goroutines, and stacks of threads are in the profile of the processors",
+        "Quorate has no goroutines; thread stacks are in the CPU profile",
     ),
-    ("goroutineleak", "there are no goroutines"),
+    ("goroutineleak", "Quorate has no goroutines"),
     (
         "heap",
-        "memory is not taken from a garbage collector; see the metric process_resident_memory_bytes",
+        "the heap is not profiled; see the process_resident_memory_bytes metric",
     ),
-    ("mutex", "locks are not profiled"),
+    ("mutex", "lock contention is not profiled"),
     ("profile", ""),
-    ("symbol", "profiles carry the names of functions"),
-    (
-        "threadcreate",
-        "threads are made at the start, and not profiled",
-    ),
+    ("symbol", "CPU profiles already include function names"),
+    ("threadcreate", "thread creation is not profiled"),
     (
         "trace",
-        "Go's execution trace tells of goroutines; see --enable-distributed-tracing",
+        "execution traces are specific to Go; see --enable-distributed-tracing",
     ),
 ];
 
@@ -70,7 +64,7 @@ pub async fn answer<B>(request: &Request<B>, arguments: &[String]) -> Answer {
         name => match PROFILES.iter().find(|(known, _)| *known == name) {
             Some((_, why)) => failed(
                 StatusCode::NOT_IMPLEMENTED,
-                &format!("There is no profile {name:?} here: {why}"),
+                &format!("Profile {name:?} is not available: {why}"),
             ),
             None => failed(StatusCode::NOT_FOUND, "Unknown profile"),
         },
@@ -105,8 +99,8 @@ fn index() -> String {
         why => format!("<tr><td>{name}</td><td>{why}</td></tr>\n"),
     });
     format!(
-        "<html>\n<head>\n<title>{PREFIX}</title>\n</head>\n<body>\n{PREFIX}\n<p>profile?seconds=30 is for \
-         <code>go tool pprof</code> and all that reads its format.</p>\n<table>\n{}</table>\n</body>\n</html>\n",
+        "<html>\n<head>\n<title>{PREFIX}</title>\n</head>\n<body>\n{PREFIX}\n<p>Open profile?seconds=30 with \
+         <code>go tool pprof</code> to view a CPU profile.</p>\n<table>\n{}</table>\n</body>\n</html>\n",
         rows.collect::<String>()
     )
 }

@@ -71,7 +71,8 @@ pub async fn cpu(duration: Duration) -> Result<Vec<u8>, ProfileError> {
         .map_err(|error| ProfileError::Failed(error.to_string()))?;
     let result = answered.await;
     drop::<std::sync::mpsc::Sender<()>>(asking);
-    result.map_err(|_| ProfileError::Failed("the profiler ended".to_owned()))?
+    result
+        .map_err(|_| ProfileError::Failed("the profiler thread exited unexpectedly".to_owned()))?
 }
 
 fn sample(duration: Duration, stop: &Receiver<()>) -> Result<Vec<u8>, ProfileError> {
@@ -81,7 +82,7 @@ fn sample(duration: Duration, stop: &Receiver<()>) -> Result<Vec<u8>, ProfileErr
         .build()?;
     if stop.recv_timeout(duration) == Err(RecvTimeoutError::Disconnected) {
         return Err(ProfileError::Failed(
-            "nobody waits for the profile".to_owned(),
+            "the profile request was canceled".to_owned(),
         ));
     }
     let report = guard.report().build()?;

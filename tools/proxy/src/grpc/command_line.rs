@@ -230,9 +230,7 @@ pub(crate) const FLAGS: &[Flag] = &[
 /// Refuses what etcd refuses, and what is not there.
 pub(super) fn check(values: &Arguments) -> Result<(), String> {
     if !values.text("experimental-leasing-prefix").is_empty() {
-        return Err(
-            "--experimental-leasing-prefix is not supported yet by this version".to_owned(),
-        );
+        return Err("--experimental-leasing-prefix is not supported yet".to_owned());
     }
     let (prefix, ttl) = (values.text("resolver-prefix"), values.int("resolver-ttl"));
     if !prefix.is_empty() && ttl < 1 {
@@ -288,7 +286,7 @@ mod tests {
             ),
             (
                 "--experimental-leasing-prefix p",
-                "--experimental-leasing-prefix is not supported yet by this version",
+                "--experimental-leasing-prefix is not supported yet",
             ),
         ] {
             assert_eq!(refusal(line).as_deref(), Some(expected), "{line}");

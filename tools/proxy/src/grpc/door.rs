@@ -88,7 +88,7 @@ async fn welcome(
         },
     };
     if let Err(error) = served {
-        debug!(%remote, error, "client connection ended");
+        debug!(%remote, error, "client connection closed with an error");
     }
 }
 

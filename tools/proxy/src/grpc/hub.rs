@@ -258,7 +258,9 @@ impl Hub {
                 },
             }),
             Ok(Some(refused)) => Err(Refusal::Answer(Box::new(refused))),
-            Ok(None) => Err(Refusal::Failed(Status::unavailable("the stream has ended"))),
+            Ok(None) => Err(Refusal::Failed(Status::unavailable(
+                "the upstream watch stream was closed",
+            ))),
             Err(status) => Err(Refusal::Failed(status)),
         }
     }
@@ -357,7 +359,10 @@ impl Hub {
             let response = tokio::select! {
                 answer = answers.message() => match answer {
                     Ok(Some(response)) => response,
-                    Ok(None) => return Some(Told::Failed(Status::unavailable("the stream has ended"))),
+                    Ok(None) => {
+                        let reason = "the upstream watch stream was closed";
+                        return Some(Told::Failed(Status::unavailable(reason)));
+                    }
                     Err(status) => return Some(Told::Failed(status)),
                 },
                 () = broadcast.left.notified() => {

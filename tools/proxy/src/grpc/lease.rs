@@ -71,7 +71,11 @@ impl Renewals {
                 Err(mpsc::error::SendError(returned)) => asked = returned,
             }
         }
-        let lost = |_| Err(Status::unavailable("the stream of renewals has ended"));
+        let lost = |_| {
+            Err(Status::unavailable(
+                "the upstream lease keep-alive stream was closed",
+            ))
+        };
         answered.await.unwrap_or_else(lost)
     }
 
@@ -135,21 +139,24 @@ async fn exchange(
                         let _ = waits.send(Ok(answer));
                     }
                 }
-                Ok(None) => return Status::unavailable("the stream of renewals has ended"),
+                Ok(None) => {
+                    let reason = "the upstream lease keep-alive stream was closed";
+                    return Status::unavailable(reason);
+                }
                 Err(status) => return status,
             },
             next = asked.recv() => {
                 let Some(Asked { id, answer }) = next else {
-                    return Status::unavailable("the proxy ends");
+                    return Status::unavailable("the proxy is shutting down");
                 };
                 let all = waiting.entry(id).or_default();
                 all.push(answer);
                 if all.len() == 1 && requests.send(pb::LeaseKeepAliveRequest { id }).await.is_err() {
-                    return Status::unavailable("the stream of renewals has ended");
+                    return Status::unavailable("the upstream lease keep-alive stream was closed");
                 }
             }
             () = tokio::time::sleep(IDLE_MAX) => {
-                return Status::unavailable("the stream of renewals is idle");
+                return Status::unavailable("closed the idle upstream lease keep-alive stream");
             }
         }
     }

@@ -118,7 +118,7 @@ impl Pages {
         let words = match fetched {
             Ok(Ok(answer)) => return answer,
             Ok(Err(error)) => error.to_string(),
-            Err(_) => "no answer in time".to_owned(),
+            Err(_) => "timed out fetching metrics from the member".to_owned(),
         };
         text(StatusCode::INTERNAL_SERVER_ERROR, format!("{words}\n"))
     }

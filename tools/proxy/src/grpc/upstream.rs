@@ -109,7 +109,7 @@ impl Upstream {
             return Ok(());
         }
         let texts: Vec<_> = endpoints.iter().map(ToString::to_string).collect();
-        info!(endpoints = ?texts, "the members are elsewhere");
+        info!(endpoints = ?texts, "updated the endpoints from the member list");
         let client = client.with_endpoints(endpoints).map_err(unavailable)?;
         *self.client.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(client);
         Ok(())
@@ -169,7 +169,8 @@ impl Upstream {
         *call.method_mut() = head.method;
         *call.version_mut() = http::Version::HTTP_2;
         let path = head.uri.path().to_owned();
-        *call.uri_mut() = Uri::try_from(path).map_err(|_| Status::internal("not a path"))?;
+        *call.uri_mut() =
+            Uri::try_from(path).map_err(|_| Status::internal("invalid request path"))?;
         *call.headers_mut() = head.headers;
         call.headers_mut().remove(http::header::HOST);
         let answered = match channel.ready().await {

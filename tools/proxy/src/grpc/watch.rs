@@ -98,7 +98,7 @@ impl Conversation {
                 Some(RequestUnion::CreateRequest(create)) => self.create(create).await,
                 Some(RequestUnion::CancelRequest(cancel)) => self.cancel(cancel.watch_id).await,
                 Some(RequestUnion::ProgressRequest(_)) => {
-                    warn!("not supported request type by gRPC proxy: progress of a stream");
+                    warn!("not supported request type by gRPC proxy: watch progress request");
                     Ok(())
                 }
                 None => Ok(()),
