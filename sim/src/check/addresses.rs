@@ -8,7 +8,7 @@ use quorate_core::checkpoint::MemberRecord;
 use quorate_core::types::MemberId;
 use quorate_proto::raftpb::{ConfChange, ConfChangeType, Entry, EntryType};
 
-use super::{Facts, Violation};
+use super::{Facts, Violation, show};
 
 /// The peer URLs of each member.
 pub type Urls = BTreeMap<MemberId, Vec<String>>;
@@ -85,7 +85,13 @@ impl Addresses {
                 .keys()
                 .all(|id| expected.contains_key(id) && *id != member);
         facts.expect("members.urls", is_same, || {
-            format!("{member:?} tells {told:?} with index {applied} applied, expected {expected:?}")
+            format!(
+                "{} gave its transport the peer URLs {} at applied index {applied}, but the \
+                 committed log gives {}",
+                show::member(member),
+                show_urls(told, None),
+                show_urls(expected, Some(member))
+            )
         })
     }
 
@@ -99,9 +105,20 @@ impl Addresses {
     ) -> Result<(), Violation> {
         let expected = self.at(applied);
         facts.expect("members.urls", found == expected, || {
-            format!("{member:?} has {found:?} with index {applied} applied, expected {expected:?}")
+            format!(
+                "{} lists the peer URLs {} at applied index {applied}, but the committed log \
+                 gives {}",
+                show::member(member),
+                show_urls(found, None),
+                show_urls(expected, None)
+            )
         })
     }
+}
+
+fn show_urls(urls: &Urls, except: Option<MemberId>) -> String {
+    let shown = urls.iter().filter(|(id, _)| Some(**id) != except);
+    show::list(shown.map(|(id, urls)| format!("{} at {}", show::member(*id), urls.join(" and "))))
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use quorate_core::checkpoint::AuthContents;
 use quorate_core::error::RequestError;
 use quorate_core::types::MemberId;
 
-use super::{Facts, Violation};
+use super::{Facts, Violation, show};
 use crate::model::{Auth, Who, unreadable_password};
 
 /// Whether an error is a decision about users.
@@ -51,7 +51,11 @@ pub fn check_read(
     let wanted = expected.permits(asks, key, end, false);
     facts.expect("auth.decision", decided == wanted, || {
         format!(
-            "{member:?} says {decided:?} to {who:?} about {key:?}..{end:?}, expected {wanted:?}"
+            "{} made the wrong decision on a read of {} by {}: {}",
+            show::member(member),
+            show::keys(key, end),
+            user(who),
+            decisions(&decided, &wanted)
         )
     })?;
     Ok(decided)
@@ -69,7 +73,13 @@ pub fn check_permit(
         return Ok(());
     }
     facts.expect("auth.decision", decided == wanted, || {
-        format!("{member:?} says {decided:?} to {who:?} about lease {lease:?}, expected {wanted:?}")
+        let leases = lease.map_or("all leases".to_owned(), |id| format!("lease {id}"));
+        format!(
+            "{} made the wrong lease access decision for {} and {leases}: {}",
+            show::member(member),
+            user(who),
+            decisions(decided, wanted)
+        )
     })
 }
 
@@ -83,7 +93,14 @@ pub fn check_rules(
     let found = (rules.is_enabled(), rules.revision());
     let wanted = (expected.enabled, expected.revision);
     facts.expect("auth.decision", found == wanted, || {
-        format!("{member:?} has auth (on, revision) {found:?}, expected {wanted:?}")
+        let [found, wanted] = [found, wanted].map(|(is_enabled, revision)| {
+            let state = if is_enabled { "enabled" } else { "disabled" };
+            format!("auth {state} at auth revision {revision}")
+        });
+        format!(
+            "{} has the wrong auth state: {found}, but the committed log gives {wanted}",
+            show::member(member)
+        )
     })
 }
 
@@ -96,8 +113,32 @@ pub fn check_stored(
     expected: &Auth,
 ) -> Result<(), Violation> {
     facts.expect("auth.stored", expected.is_in(stored), || {
-        format!("the image of {member:?} at {index} has {stored:?}, expected {expected:?}")
+        let users = show::list(stored.users.iter().map(|user| show::quoted(&user.name)));
+        let roles = show::list(stored.roles.iter().map(|role| show::quoted(&role.name)));
+        format!(
+            "{} has a checkpoint whose users, roles or auth state differ from the committed log \
+             at index {index}: it has users {users} and roles {roles} at auth revision {}, and \
+             the log is at auth revision {}",
+            show::member(member),
+            stored.revision,
+            expected.revision
+        )
     })
+}
+
+fn user(who: &Identity) -> String {
+    match who.user.as_str() {
+        "" => "an anonymous client".to_owned(),
+        name => format!("user {name:?} (auth revision {})", who.revision),
+    }
+}
+
+fn decisions(decided: &Result<(), RequestError>, wanted: &Result<(), RequestError>) -> String {
+    let [decided, wanted] = [decided, wanted].map(|decision| match decision {
+        Ok(()) => "access granted".to_owned(),
+        Err(error) => show::error(error),
+    });
+    format!("got {decided}, expected {wanted}")
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use quorate_core::types::MemberId;
 
 use super::raft::Position;
 use super::shadow::ShadowLog;
-use super::{Facts, Violation};
+use super::{Facts, Violation, show};
 
 /// A member went from one position to another with this log, and is the first to call its last entry committed.
 pub fn check_first(
@@ -26,10 +26,19 @@ pub fn check_first(
     };
     let term = log.term(now.committed);
     facts.expect("raft.own-term", led.is_some() && term == led, || {
-        format!(
-            "{member:?} is the first to commit entry {} of term {term:?}, and led in term {led:?}",
-            now.committed
-        )
+        let (index, term) = (now.committed, term.unwrap_or_default());
+        match led {
+            Some(led) => format!(
+                "{}, the leader in term {led}, committed up to entry {index} from term {term} \
+                 without committing an entry from its own term",
+                show::member(member)
+            ),
+            None => format!(
+                "{} was the first to commit entry {index} (term {term}), but it was not the \
+                 leader",
+                show::member(member)
+            ),
+        }
     })
 }
 

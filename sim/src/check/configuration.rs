@@ -7,7 +7,7 @@ use quorate_core::types::MemberId;
 use quorate_proto::raftpb::ConfState;
 
 use super::members::Members;
-use super::{Facts, Violation};
+use super::{Facts, Violation, show};
 
 /// A member that has applied everything up to `applied` counts by `found`; the log says `expected`.
 pub fn check(
@@ -27,7 +27,19 @@ pub fn check(
         && are(&found.voters, &expected.voters)
         && are(&found.learners, &expected.learners);
     facts.expect("raft.conf-state", is_same, || {
-        format!("{member:?} counts by {found:?} at index {applied}, expected {expected:?}")
+        let ids = |ids: &[u64]| show::members(ids.iter().copied().map(MemberId));
+        let joint = if is_joint {
+            " in a joint configuration"
+        } else {
+            ""
+        };
+        format!(
+            "{} has a Raft configuration with voters {} and learners {}{joint} at index \
+             {applied}, but the committed log gives {expected}",
+            show::member(member),
+            ids(&found.voters),
+            ids(&found.learners)
+        )
     })
 }
 

@@ -12,7 +12,9 @@ use quorate_core::types::MemberId;
 use quorate_proto::raftpb::{Message, MessageType};
 
 use super::members::History;
-use super::{Facts, Violation};
+use super::{Facts, Violation, show};
+
+const ANY_REQUEST: &str = "a linearizable read or lease renewal";
 
 /// Which member has answered which leader's heartbeats, and when.
 #[derive(Debug, Default)]
@@ -49,6 +51,19 @@ impl Confirmations {
         term: u64,
         came_ns: u64,
     ) -> Result<(), Violation> {
+        self.check_request(facts, history, leader, ANY_REQUEST, term, came_ns)
+    }
+
+    /// Like [`Self::check`], but names the kind of request in the message.
+    pub(crate) fn check_request(
+        &self,
+        facts: &mut Facts,
+        history: &History,
+        leader: MemberId,
+        request: &str,
+        term: u64,
+        came_ns: u64,
+    ) -> Result<(), Violation> {
         let confirms = |member| {
             let answered = self.answered.get(&(leader, member));
             member == leader || answered.is_some_and(|answered| *answered >= (term, came_ns))
@@ -59,11 +74,13 @@ impl Confirmations {
             .any(|members| members.have_quorum(confirms));
         facts.expect("raft.confirmed", is_confirmed, || {
             let how = match self.asked.contains(&leader) {
-                true => "on confirmations that are older than the request, or too few",
-                false => "without ever asking the others",
+                true => "relied on outdated or too few heartbeat responses",
+                false => "never sent a ReadIndex heartbeat",
             };
             format!(
-                "{leader:?} answers {how}: no quorum has said since that it leads in term {term}"
+                "{} {how}: it served {request} in term {term}, but no quorum had confirmed its \
+                 leadership since the request arrived",
+                show::member(leader)
             )
         })
     }
@@ -76,8 +93,24 @@ pub fn check_answer(
     term: u64,
     led: u64,
 ) -> Result<(), Violation> {
+    check_term(facts, member, ANY_REQUEST, term, (led, None))
+}
+
+/// Like [`check_answer`], but names the kind of request and the leader of term `led` in the message.
+pub(crate) fn check_term(
+    facts: &mut Facts,
+    member: MemberId,
+    request: &str,
+    term: u64,
+    (led, leader): (u64, Option<MemberId>),
+) -> Result<(), Violation> {
     facts.expect("raft.confirmed", term >= led, || {
-        format!("{member:?} answers in term {term}, when it was asked another led in term {led}")
+        let leader = leader.map_or("another member".to_owned(), show::member);
+        format!(
+            "{} served {request} in term {term}, but {leader} was already leader in term {led} \
+             when the request arrived",
+            show::member(member)
+        )
     })
 }
 

@@ -10,7 +10,7 @@ use quorate_core::error::RequestError;
 use quorate_core::types::MemberId;
 
 use super::ledger::Ledger;
-use super::{Facts, Violation, auth};
+use super::{Facts, Violation, auth, show};
 
 /// Clocks are off by a tenth at most.
 const CLOCK_TENTHS: u32 = 10;
@@ -59,7 +59,11 @@ pub fn check_once(
         };
         let indexes: Vec<_> = ledger.indexes_of(*id).iter().filter(is_same).collect();
         facts.expect("contract.once", indexes.len() <= 1, || {
-            format!("request {id:x} stands in the log at {indexes:?}")
+            let places = indexes.iter().map(|index| format!("index {index}"));
+            format!(
+                "request {id:x} was committed more than once, at {}",
+                places.collect::<Vec<_>>().join(" and ")
+            )
         })?;
     }
     Ok(())
@@ -76,7 +80,11 @@ pub fn check_id(
     let mut indexes = ledger.indexes_of(id).iter();
     let again = indexes.find(|index| log_had.contains(index));
     facts.expect("contract.id", again.is_none(), || {
-        format!("{member:?} gives out {id:x} again, which its log has at {again:?}")
+        format!(
+            "{} reused the ID of request {id:x}, which is already in its log at index {}",
+            show::member(member),
+            again.unwrap_or(&0)
+        )
     })
 }
 
@@ -108,7 +116,17 @@ pub fn check_error(
         _ => false,
     };
     facts.expect("contract.error", is_allowed, || {
-        format!("{asked:?} is refused with {error:?} after {waited:?}, patience is {patience:?}")
+        let request = match asked {
+            Asked::Proposal { .. } => "a write",
+            Asked::Read => "a linearizable read",
+            Asked::OfLeader => "a leader-only request",
+            Asked::Other => "a request",
+        };
+        format!(
+            "{request} failed with an error that is not valid for it: {} after {waited:?}, with a \
+             request timeout of {patience:?}",
+            show::error(error)
+        )
     })
 }
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quorate_core::types::MemberId;
 use quorate_proto::etcdserverpb::AlarmMember;
 
-use super::{Facts, Violation};
+use super::{Facts, Violation, show};
 
 /// What a member holds in the end.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,18 +29,29 @@ pub struct Ending {
 /// there, so that no quorum of voters can have all of the log.
 pub fn check_excuse(facts: &mut Facts, intact: usize, members: usize) -> Result<(), Violation> {
     facts.expect("converge.live", 2 * intact <= members, || {
-        format!("{intact} of {members} disks are intact, and still nothing works")
+        format!(
+            "the cluster is not making progress, although {intact} of its {members} members have \
+             intact disks"
+        )
     })
 }
 
 /// Compares the members with each other.
 pub fn check(facts: &mut Facts, endings: &BTreeMap<MemberId, Ending>) -> Result<(), Violation> {
-    let Some(first) = endings.values().next() else {
-        return Err(Violation::new("converge.equal", "there is no member"));
+    let Some((reference, first)) = endings.first_key_value() else {
+        return Err(Violation::new(
+            "converge.equal",
+            "the cluster has no members",
+        ));
     };
     for (member, ending) in endings {
         facts.expect("converge.equal", ending == first, || {
-            format!("{member:?} ends with {ending:?}, another with {first:?}")
+            format!(
+                "{} ended in a different state than {}: {}",
+                show::member(*member),
+                show::member(*reference),
+                show::difference(ending, first)
+            )
         })?;
     }
     Ok(())
@@ -52,16 +63,26 @@ pub fn check_images(
     images: &BTreeMap<MemberId, Bytes>,
 ) -> Result<(), Violation> {
     let Some((first, image)) = images.first_key_value() else {
-        return Err(Violation::new("converge.images", "there is no member"));
+        return Err(Violation::new(
+            "converge.images",
+            "the cluster has no members",
+        ));
     };
     for (member, other) in images {
         let is_equal = !other.is_empty() && other == image;
         facts.expect("converge.images", is_equal, || {
             let place = image.iter().zip(other).position(|(one, two)| one != two);
             let (length, others) = (image.len(), other.len());
-            format!(
-                "{first:?} writes {length} bytes, {member:?} {others}, they differ at {place:?}"
-            )
+            let offset = place.unwrap_or(length.min(others));
+            match others {
+                0 => format!("{} has no checkpoint on its disk", show::member(*member)),
+                _ => format!(
+                    "the checkpoints of {} ({length} bytes) and {} ({others} bytes) differ from \
+                     byte offset {offset}",
+                    show::member(*first),
+                    show::member(*member)
+                ),
+            }
         })?;
     }
     Ok(())
@@ -75,7 +96,12 @@ pub fn check_leases(
     expected: &[i64],
 ) -> Result<(), Violation> {
     facts.expect("converge.equal", listed == expected, || {
-        format!("{member:?} lists the leases {listed:?}, the log says {expected:?}")
+        format!(
+            "{} lists the leases {}, but the committed log gives {}",
+            show::member(member),
+            show::list(listed),
+            show::list(expected)
+        )
     })
 }
 

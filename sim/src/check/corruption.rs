@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use quorate_core::corruption::Finding;
 use quorate_core::types::MemberId;
 
-use super::{Facts, Violation};
+use super::{Facts, Violation, show};
 
 /// Whose data were altered, and what followed.
 #[derive(Debug, Default)]
@@ -46,7 +46,13 @@ impl Corruption {
             member => self.is_altered(member) || self.is_altered(by) || self.are_many(voters),
         });
         facts.expect("corruption.no-false-alarm", is_allowed, || {
-            format!("{by:?} finds damage where there is none: {damage:?}")
+            let finding = damage.expect("only a finding of damage fails the check");
+            format!(
+                "{} reported corruption in intact data (suspect: {}): {}",
+                show::member(by),
+                show::member(finding.member),
+                finding.kind
+            )
         })
     }
 
@@ -66,7 +72,10 @@ impl Corruption {
         member: MemberId,
     ) -> Result<(), Violation> {
         facts.expect("corruption.no-false-alarm", self.is_anybody(), || {
-            format!("CORRUPT is raised for {member:?}, and nobody was altered")
+            format!(
+                "CORRUPT was raised for {}, but no data was corrupted",
+                show::member(member)
+            )
         })?;
         let mut altered = self.altered.iter();
         let is_by_altered = altered.any(|altered| altered.0 & 0xffff == id >> 48);
@@ -75,8 +84,11 @@ impl Corruption {
             || is_by_altered
             || self.are_many(voters);
         facts.expect("corruption.member", is_right, || {
-            let altered = &self.altered;
-            format!("CORRUPT is raised for {member:?}, altered are {altered:?}")
+            let altered = show::members(self.altered.iter().copied());
+            format!(
+                "CORRUPT was raised for {}, but the corrupted members are {altered}",
+                show::member(member)
+            )
         })
     }
 }

@@ -9,7 +9,7 @@ use quorate_proto::raftpb::{Entry, HardState};
 use super::ledger::Ledger;
 use super::raft::Raft;
 use super::shadow::Shadow;
-use super::{Facts, Violation};
+use super::{Facts, Violation, show};
 use crate::disk::SimDisk;
 
 /// A write is acknowledged at this moment.
@@ -17,7 +17,10 @@ pub fn on_ack(facts: &mut Facts, raft: &Raft, ledger: &Ledger, id: u64) -> Resul
     for &index in ledger.indexes_of(id) {
         let committed = ledger.get(index).expect("an index of the ledger");
         facts.expect("durable.ack", raft.on_quorum(&committed.entry), || {
-            format!("request {id:x} at index {index} is acknowledged without a quorum of disks")
+            format!(
+                "request {id:x} was acknowledged to the client, but entry {index} was not yet \
+                 synced on a quorum of voters"
+            )
         })?;
     }
     Ok(())
@@ -40,7 +43,18 @@ pub fn check_found(
     let keeps_vote = state.term > known.term
         || (state.term == known.term && (state.vote == known.vote || known.vote == 0));
     facts.expect(property, keeps_vote, || {
-        format!("{member:?} finds {state:?}, synced was {known:?}")
+        let [state, known] = [&state, known].map(|state| match state.vote {
+            0 => format!("term {} and no vote", state.term),
+            vote => format!(
+                "term {} and a vote for {}",
+                state.term,
+                show::member(MemberId(vote))
+            ),
+        });
+        format!(
+            "{} lost its term or vote: recovery finds {state}, but it had synced {known}",
+            show::member(member)
+        )
     })?;
     // A snapshot that was never synced may have survived, which contradicts what was synced: that is gone then.
     if durable
@@ -64,8 +78,10 @@ pub fn check_found(
         .find(|&index| found.entry(index) != durable.entry(index));
     facts.expect(property, lost.is_none(), || {
         format!(
-            "{member:?} finds its log from {} to {}, synced was up to {}, lost is {lost:?}",
-            found.base,
+            "{} lost a synced log entry: entry {} is missing or changed; the recovered log ends \
+             at index {}, and the log was synced up to index {}",
+            show::member(member),
+            lost.unwrap_or_default(),
             found.base + found.entries.len() as u64,
             durable.last()
         )
@@ -88,9 +104,13 @@ pub fn check_copy(
     };
     let wrong = (copied.first.0..).zip(entries).find(|it| !is_right(*it));
     facts.expect("durable.copied", wrong.is_none(), || {
+        let (index, entry) = wrong.expect("only a wrong entry fails the check");
         format!(
-            "{member:?} copies its log from {} on with {wrong:?}",
-            copied.first.0
+            "a copy of the WAL of {} has entry {} from term {} at index {index}, which is not \
+             what was written there",
+            show::member(member),
+            entry.index,
+            entry.term
         )
     })
 }
@@ -139,8 +159,15 @@ pub fn check_platter(
         return Ok(());
     }
     let image = disk.durable_image_of(&options.directory);
-    let recovered = wal::recover(image, options.clone())
-        .map_err(|error| Violation::new("durable.platter", format!("{member:?}: {error}")))?;
+    let recovered = wal::recover(image, options.clone()).map_err(|error| {
+        Violation::new(
+            "durable.platter",
+            format!(
+                "the WAL of {} cannot be recovered from its synced data: {error}",
+                show::member(member)
+            ),
+        )
+    })?;
     let (base, base_term) = recovered
         .snapshots
         .last()

@@ -14,7 +14,7 @@ use quorate_proto::etcdserverpb::response_op::Response as Part;
 use quorate_core::boundary::Response;
 
 use super::ledger::Ledger;
-use super::{Facts, Violation};
+use super::{Facts, Violation, show};
 use crate::history::{
     Compare, Compared, Fault, Found, History, Is, KeyValue, Keys, Operation, Step,
 };
@@ -42,7 +42,8 @@ pub fn check(
 ) -> Result<Tampered, Violation> {
     let (inside, _) = agree(facts, ledger, history)?;
     facts.expect("linearizable.history", inside.is_ok(), || {
-        format!("the log does not explain what clients saw: {inside:?}")
+        let reason = inside.as_ref().err().map_or("", String::as_str);
+        format!("the history that clients observed contradicts the committed log: {reason}")
     })?;
     let mut copy = history.clone();
     if !tamper(&mut copy, ledger, stream) {
@@ -80,7 +81,21 @@ fn compare(
     );
     let agrees = is_decided && (outside.is_ok() || inside.is_err());
     facts.expect("linearizable.history", agrees, || {
-        format!("the log says {inside:?} of {operations} operations, the judge {outside:?}")
+        let fault = outside
+            .as_ref()
+            .err()
+            .map(ToString::to_string)
+            .unwrap_or_default();
+        match is_decided {
+            true => format!(
+                "the linearizability checker rejected a history of {operations} operations that \
+                 matches the committed log: {fault}"
+            ),
+            false => format!(
+                "the linearizability checker could not decide a history of {operations} \
+                 operations: {fault}"
+            ),
+        }
     })
 }
 
@@ -117,7 +132,10 @@ fn floors(history: &History) -> Result<Vec<i64>, String> {
         if !begins {
             highest = highest.max(revision);
         } else if revision < highest || (writes && revision == highest) {
-            return Err(format!("revision {revision} after {highest}"));
+            return Err(format!(
+                "operation {number} returned revision {revision}, but an operation that finished \
+                 before it started had already returned revision {highest}"
+            ));
         }
     }
     Ok(floors)
@@ -168,7 +186,7 @@ fn account(ledger: &Ledger, history: &History, floors: &[i64]) -> Result<(), Str
             floor.is_some_and(|floor| *floor < revision)
         };
         if !is_known {
-            return Err(format!("nobody asked for what happened at {revision}"));
+            return Err(format!("no client operation accounts for {change}"));
         }
     }
     Ok(())
@@ -180,7 +198,9 @@ fn explain_one(ledger: &Ledger, operation: &Operation) -> Result<(), String> {
     };
     let (model, revision) = (ledger.model(), answer.revision);
     if revision > model.revision() {
-        return Err(format!("revision {revision} is not there"));
+        return Err(format!(
+            "it returned revision {revision}, which was never committed"
+        ));
     }
     let writes = answer.results.iter().any(writes);
     let before = revision - i64::from(writes);
@@ -196,7 +216,9 @@ fn explain_one(ledger: &Ledger, operation: &Operation) -> Result<(), String> {
         }
     };
     if operation.compares.iter().all(holds) != answer.succeeded {
-        return Err("its conditions came out otherwise".to_owned());
+        return Err(format!(
+            "it took the wrong transaction branch at revision {revision}"
+        ));
     }
     let chosen = if answer.succeeded {
         &operation.success
@@ -226,10 +248,31 @@ fn explain_one(ledger: &Ledger, operation: &Operation) -> Result<(), String> {
             _ => false,
         };
         if !fits {
-            return Err(format!("{step:?} found {found:?}"));
+            return Err(format!(
+                "{}, which does not match the log at revision {revision}",
+                show_step(step, found)
+            ));
         }
     }
     Ok(())
+}
+
+fn show_step(step: &Step, found: &Found) -> String {
+    let step = match step {
+        Step::Put { key, value } => format!("its put of key {key:?} = {value:?}"),
+        Step::Get(keys) => format!("its get of key {:?}", keys.key),
+        Step::Delete(keys) => format!("its delete of key {:?}", keys.key),
+    };
+    match found {
+        Found::Put => format!("{step} succeeded"),
+        Found::Deleted(count) => format!("{step} deleted {}", show::count(count, "key")),
+        Found::Got(kvs) => {
+            let values = kvs
+                .iter()
+                .map(|kv| format!("{:?} (mod revision {})", kv.value, kv.mod_revision));
+            format!("{step} returned {}", show::list(values))
+        }
+    }
 }
 
 fn writes(found: &Found) -> bool {

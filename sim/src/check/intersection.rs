@@ -9,7 +9,7 @@ use quorate_proto::raftpb::{Entry, EntryType};
 
 use super::members::Members;
 use super::shadow::ShadowLog;
-use super::{Facts, Violation};
+use super::{Facts, Violation, show};
 
 /// The entry at `index` is committed, and makes other members.
 pub fn check_step(
@@ -23,7 +23,8 @@ pub fn check_step(
     let intersect = quorum(before) + quorum(after) > all;
     facts.expect("members.intersection", intersect, || {
         format!(
-            "entry {index} goes from {before:?} to {after:?}: two quorums without a common member"
+            "entry {index} changed the membership from {before} to {after}, so an old and a new \
+             quorum need not overlap"
         )
     })
 }
@@ -41,12 +42,25 @@ pub fn check_proposed(
     }
     let pending = (applied + 1..entry.index).find(|&it| log.entry(it).is_some_and(is_change));
     let is_single = entry.kind() == Ok(EntryType::EntryConfChange);
-    facts.expect("members.intersection", pending.is_none() && is_single, || {
-        format!(
-            "{leader:?} proposes a change of the members at {} with {applied} applied, {pending:?} is one",
-            entry.index
-        )
-    })
+    facts.expect(
+        "members.intersection",
+        pending.is_none() && is_single,
+        || {
+            let index = entry.index;
+            match pending {
+                Some(pending) => format!(
+                    "{} proposed a second membership change at index {index} before it applied \
+                     the change at index {pending} (it had applied up to {applied})",
+                    show::member(leader)
+                ),
+                None => format!(
+                    "{} proposed a joint membership change at index {index}, but members must \
+                     change one at a time",
+                    show::member(leader)
+                ),
+            }
+        },
+    )
 }
 
 fn is_change(entry: &Entry) -> bool {

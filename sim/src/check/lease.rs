@@ -13,7 +13,7 @@ use quorate_proto::{decode, etcdserverpb as pb};
 
 use super::ledger::Ledger;
 use super::state::everything;
-use super::{Facts, Violation};
+use super::{Facts, Violation, show};
 
 const SECOND: u64 = 1_000_000_000;
 /// Clocks run at this rate when they are right, and this slow at the slowest.
@@ -146,7 +146,11 @@ impl Leases {
                     let request = request.expect("entries are requests");
                     let is_wanted = self.is_noted || request.lease_checkpoint.is_none();
                     facts.expect("lease.noted", is_wanted, || {
-                        format!("nobody wants to know what is left of leases: {request:?}")
+                        format!(
+                            "a lease checkpoint was committed at index {}, but lease \
+                             checkpointing is disabled",
+                            self.seen
+                        )
                     })?;
                 }
                 _ => {}
@@ -190,7 +194,13 @@ impl Leases {
         let lasts_ns = nanoseconds(known.ttl, RATE_MIN) + ENDING_NS_MAX;
         let until_ns = known.touched_ns + lasts_ns + first_ns + unnoted.sum::<u64>() + changes_ns;
         facts.expect("lease.ends", ended_ns <= until_ns, || {
-            format!("lease {lease} ends at {ended_ns} ns, by the notes it was over at {until_ns}: {known:?}")
+            format!(
+                "lease {lease} (TTL {} s) expired late, at {}, but with lease checkpoints it had \
+                 to expire by {}",
+                known.ttl,
+                show::time(ended_ns),
+                show::time(until_ns)
+            )
         })
     }
 
@@ -207,7 +217,16 @@ impl Leases {
         facts.expect(
             "lease.never-early",
             !is_promised || ended_ns >= until_ns,
-            || format!("lease {lease} ends at {ended_ns} ns, promised was {until_ns}: {known:?}"),
+            || {
+                format!(
+                    "lease {lease} expired at {}, but its TTL of {} s from the grant or renewal \
+                     at {} guaranteed it until {}",
+                    show::time(ended_ns),
+                    known.ttl,
+                    show::time(known.promised_from_ns),
+                    show::time(until_ns)
+                )
+            },
         )
     }
 
@@ -224,7 +243,13 @@ impl Leases {
             .and_then(|known| known.ended_ns);
         let lives = ended_ns.is_none_or(|ended_ns| promise.came_ns <= ended_ns);
         facts.expect("lease.renewal", lives, || {
-            format!("{promise:?} is acknowledged, the lease ended at {ended_ns:?}")
+            format!(
+                "a renewal of lease {} arrived at {} and succeeded, but the lease had expired or \
+                 been revoked at {}",
+                promise.lease,
+                show::time(promise.came_ns),
+                show::time(ended_ns.unwrap_or_default())
+            )
         })?;
         self.on_promise(facts, promise)
     }
@@ -237,11 +262,18 @@ impl Leases {
         } = promise;
         let known = self.leases.get_mut(&lease);
         facts.expect("lease.renewal", known.is_some(), || {
-            format!("{promise:?} is acknowledged, no such lease was ever granted")
+            format!(
+                "a client was told that lease {lease} has a TTL of {ttl} s, but that lease was \
+                 never granted"
+            )
         })?;
         let known = known.expect("just looked at");
         facts.expect("lease.renewal", known.ttl == ttl, || {
-            format!("{promise:?} is acknowledged, granted was {known:?}")
+            format!(
+                "a response reported a TTL of {ttl} s for lease {lease}, but the lease was \
+                 granted with {} s",
+                known.ttl
+            )
         })?;
         known.promised_from_ns = known.promised_from_ns.max(came_ns);
         let known = *known;
@@ -269,7 +301,14 @@ impl Leases {
                 since_ns.max(known.touched_ns) + lasts_ns + 2 * election_ns + ENDING_NS_MAX;
             let has_ended = known.ended_ns.is_some();
             facts.expect("lease.ends", has_ended || now_ns <= until_ns, || {
-                format!("lease {lease} is still there at {now_ns} ns: {known:?}")
+                format!(
+                    "lease {lease} (TTL {} s) still exists at {}, but it was last granted or \
+                     renewed at {} and had to expire by {}",
+                    known.ttl,
+                    show::time(now_ns),
+                    show::time(known.touched_ns),
+                    show::time(until_ns)
+                )
             })?;
             all_ended &= has_ended;
         }
@@ -318,8 +357,15 @@ impl Leases {
                 continue; // A compaction has taken it away.
             };
             let wanted = was.kvs.iter().filter(|kv| kv.lease != *lease);
-            facts.expect("lease.keys", wanted.eq(&is.kvs), || {
-                format!("{member:?} ends lease {lease} at revision {after}: from {was:?} to {is:?}")
+            facts.expect("lease.keys", wanted.clone().eq(&is.kvs), || {
+                let wanted: Vec<_> = wanted.cloned().collect();
+                let difference = show::keys_difference(&is.kvs, &wanted);
+                let difference = difference.unwrap_or_else(|| show::difference(&is.kvs, &wanted));
+                format!(
+                    "{} has the wrong keys after revoking lease {lease} at revision {after}: \
+                     {difference}",
+                    show::member(member)
+                )
             })?;
         }
         Ok(())

@@ -1,14 +1,13 @@
 //! Linearizability with revisions, white-box: the committed log is the order, so nothing has to be searched.
 
-use std::fmt::Debug;
-
 use quorate_core::boundary::Response;
 use quorate_core::error::RequestError;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request;
 
 use super::ledger::Ledger;
-use super::{Facts, Violation, auth};
+use super::{Facts, Violation, auth, show};
+use crate::record::words;
 
 /// Whether an error is what an entry did, rather than the news that nothing is known of it.
 pub fn is_result(error: &RequestError) -> bool {
@@ -44,11 +43,23 @@ pub fn on_write(
     // An id that came back after a clock was set back names older entries, too.
     let fits = |index: &u64| *index > floor && applied(index) == Some(result);
     facts.expect("linearizable.write", indexes.iter().any(fits), || {
-        let expected: Vec<_> = indexes.iter().map(applied).collect();
-        format!(
-            "request {id:x} at {indexes:?} is answered {result:?}, expected {expected:?} after {floor}, which was \
-             committed before it came"
-        )
+        let outcome = show::outcome(result);
+        match indexes.last().map(|index| (index, applied(index))) {
+            Some((index, Some(expected))) if *index > floor => {
+                let difference = show::result_difference(result, expected, show::difference);
+                format!(
+                    "the response to request {id:x} does not match the result of entry {index}: \
+                     {difference}"
+                )
+            }
+            Some((index, _)) => format!(
+                "an old entry was reported as the result of request {id:x}: the response was \
+                 {outcome}, but entry {index} was committed before the request arrived"
+            ),
+            None => format!(
+                "request {id:x} is not in the committed log, but the response was {outcome}"
+            ),
+        }
     })
 }
 
@@ -116,15 +127,21 @@ pub fn on_seen(
     floor_revision: i64,
 ) -> Result<(), Violation> {
     facts.expect(property, read.revision >= floor_revision, || {
+        let reason = match property {
+            "serializable.read" => "had already been served",
+            _ => "was already committed when the read arrived",
+        };
         format!(
-            "a read sees revision {}, it must see {floor_revision}",
+            "a read was served from old data: it saw revision {}, but revision {floor_revision} \
+             {reason}",
             read.revision
         )
     })?;
     let newest = ledger.model().revision();
     facts.expect(property, read.revision <= newest, || {
         format!(
-            "a read sees revision {}, committed is {newest}",
+            "a read saw uncommitted data at revision {}, but the latest committed revision is \
+             {newest}",
             read.revision
         )
     })?;
@@ -132,25 +149,26 @@ pub fn on_seen(
     match read.reading {
         Reading::Range(request, result) => {
             let expected = model.range(request, revision, compacted);
-            expect_answer(facts, property, request, result, &expected)
+            facts.expect(property, *result == expected, || {
+                let difference = show::result_difference(result, &expected, show::range_difference);
+                format!(
+                    "a read returned the wrong result for {} at revision {revision}: {difference}",
+                    show::keys(&request.key, &request.range_end)
+                )
+            })
         }
         Reading::Txn(request, result) => {
             let expected = model.read_txn(request, revision, compacted);
-            expect_answer(facts, property, request, result, &expected)
+            facts.expect(property, *result == expected, || {
+                let difference = show::result_difference(result, &expected, show::difference);
+                format!(
+                    "a read-only transaction returned the wrong result at revision {revision} \
+                     ({}): {difference}",
+                    words::txn(request).text
+                )
+            })
         }
     }
-}
-
-fn expect_answer<T: PartialEq + Debug>(
-    facts: &mut Facts,
-    property: &'static str,
-    request: &dyn Debug,
-    result: &T,
-    expected: &T,
-) -> Result<(), Violation> {
-    facts.expect(property, result == expected, || {
-        format!("{request:?} is answered {result:?}, expected {expected:?}")
-    })
 }
 
 /// Whether a transaction that changes nothing may be answered by what its member has: it reads something, and every read

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::ledger::Ledger;
-use super::{Facts, Violation};
+use super::{Facts, Violation, show};
 use crate::model::in_range;
 
 /// A client came in, or was found to be in.
@@ -44,7 +44,17 @@ impl Locks {
         let own = model.get(&entered.key, entered.revision);
         let exists = own.is_some_and(|own| own.create_revision == entered.created);
         facts.expect("lock.own-key", exists, || {
-            format!("client {client} is in by {entered:?}, its key is {own:?}")
+            let state = match own {
+                Some(own) => format!(
+                    "had create revision {} instead of {}",
+                    own.create_revision, entered.created
+                ),
+                None => "did not exist".to_owned(),
+            };
+            format!(
+                "{}, but that key {state} at that revision",
+                acquired(client, entered)
+            )
         })?;
         let mut end = entered.prefix.to_vec();
         *end.last_mut().expect("a prefix is not empty") += 1;
@@ -54,7 +64,15 @@ impl Locks {
             .min_by_key(|kv| (kv.create_revision, kv.key.clone()));
         let is_first = first.is_some_and(|first| first.key == entered.key);
         facts.expect("lock.exclusive", is_first, || {
-            format!("client {client} is in by {entered:?}, {first:?} was there before")
+            let first = match first {
+                Some(kv) => format!(
+                    "key {} (create revision {}) was ahead of it",
+                    show::quoted(&kv.key),
+                    kv.create_revision
+                ),
+                None => "no key was queued for it".to_owned(),
+            };
+            format!("{}, but {first}", acquired(client, entered))
         })?;
         if let Some((before, earlier)) = self.0.get(&entered.prefix)
             && (&earlier.key, earlier.created) != (&entered.key, entered.created)
@@ -68,13 +86,25 @@ impl Locks {
             let still = model.get(&first.key, second.revision);
             let is_gone = still.is_none_or(|kv| kv.create_revision != first.created);
             facts.expect("lock.exclusive", is_gone, || {
-                format!("client {client} is in by {entered:?}, and {before} by {earlier:?}")
+                format!(
+                    "two clients held the same lock: {}, {}, and the earlier key still existed",
+                    acquired(client, entered),
+                    acquired(*before, earlier)
+                )
             })?;
         }
         self.0
             .insert(entered.prefix.clone(), (client, entered.clone()));
         Ok(())
     }
+}
+
+fn acquired(client: u64, entered: &Entered) -> String {
+    let (prefix, key) = (show::quoted(&entered.prefix), show::quoted(&entered.key));
+    format!(
+        "client {client} acquired {prefix} with key {key} at revision {}",
+        entered.revision
+    )
 }
 
 #[cfg(test)]

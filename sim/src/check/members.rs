@@ -1,12 +1,13 @@
 //! Members: their set is a function of the applied index, and so is what makes a quorum.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
 use prost::Message as _;
 use quorate_core::types::MemberId;
 use quorate_proto::raftpb::{ConfChange, ConfChangeType, Entry, EntryType};
 
-use super::{Facts, Violation};
+use super::{Facts, Violation, show};
 
 /// The members after an entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -59,6 +60,14 @@ impl Members {
     /// Whether more than half of the voters are among those.
     pub fn have_quorum(&self, holds: impl Fn(MemberId) -> bool) -> bool {
         2 * self.voters.iter().filter(|voter| holds(**voter)).count() > self.voters.len()
+    }
+}
+
+impl fmt::Display for Members {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [voters, learners] =
+            [&self.voters, &self.learners].map(|ids| show::members(ids.iter().copied()));
+        write!(f, "voters {voters} and learners {learners}")
     }
 }
 
@@ -133,7 +142,11 @@ impl History {
         let expected = self.known_at(applied);
         let is_same = found.voters == expected.voters && found.learners == expected.learners;
         facts.expect("raft.members", is_same, || {
-            format!("{member:?} has {found:?} with index {applied} applied, expected {expected:?}")
+            format!(
+                "{} has the wrong member list at index {applied}: {found}, but the committed log \
+                 gives {expected}",
+                show::member(member)
+            )
         })
     }
 }

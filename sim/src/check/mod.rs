@@ -29,6 +29,7 @@ pub mod quota;
 pub mod raft;
 mod rows;
 pub mod shadow;
+pub(crate) mod show;
 pub mod snapshot;
 pub mod state;
 pub mod strict;
@@ -70,6 +71,11 @@ impl Violation {
     /// Says first what it comes to. Failures are told apart by their first words.
     pub(crate) fn means(self, meaning: &str) -> Self {
         Self::new(self.property, format!("{meaning}: {}", self.detail))
+    }
+
+    /// Appends, in parentheses, context that only the caller of a checker knows.
+    pub(crate) fn with_context(self, context: &str) -> Self {
+        Self::new(self.property, format!("{} ({context})", self.detail))
     }
 }
 

@@ -3,7 +3,7 @@
 
 use quorate_core::types::MemberId;
 
-use super::{Facts, Violation};
+use super::{Facts, Violation, show};
 
 /// Of the leader's log, in hundredths.
 const READY_PERCENT: u64 = 90;
@@ -18,7 +18,12 @@ pub fn check_accepted(
 ) -> Result<(), Violation> {
     let is_ready = reached * 100 >= own * READY_PERCENT;
     facts.expect("members.promotion", is_ready, || {
-        format!("{leader:?} promotes {learner:?}, which has {reached} entries of {own}")
+        format!(
+            "{} promoted learner {}, which had synced only {reached} of the leader's {own} log \
+             entries",
+            show::member(leader),
+            show::member(learner)
+        )
     })
 }
 

@@ -134,7 +134,7 @@ const ALL: &[Property] = &[
     property(
         "members.strict",
         "Wrong reconfiguration check",
-        "With strict reconfiguration checks, a membership change is rejected if, and only if, too few voters are started or connected for a quorum.",
+        "The strict reconfiguration check rejects a membership change if, and only if, too few voters are started or connected to form a quorum afterward.",
     ),
     property(
         "raft.purge-order",
@@ -339,7 +339,7 @@ const ALL: &[Property] = &[
     property(
         "corruption.asked",
         "Misplaced corruption check",
-        "The leader, and no other member, runs the full corruption check.",
+        "Only the leader runs the full corruption check.",
     ),
     property(
         "corruption.refusal",
@@ -379,7 +379,7 @@ const ALL: &[Property] = &[
     property(
         "contract.output",
         "Core output contract violation",
-        "The core's outputs follow its interface contract: for example, writes are numbered consecutively and nothing follows a stop.",
+        "The core honors its contract with the server: WAL writes are consecutive, the snapshots that it sends are readable, and it never stops without cause.",
     ),
 ];
 

@@ -4,7 +4,7 @@
 use quorate_core::boundary::Write;
 use quorate_core::types::MemberId;
 
-use super::{Facts, Violation};
+use super::{Facts, Violation, show};
 use crate::by_member::ByMember;
 
 /// The index of the image on each member's disk.
@@ -31,7 +31,11 @@ impl Images {
     ) -> Result<(), Violation> {
         let image = self.of(member);
         facts.expect("raft.purge-order", image <= applied, || {
-            format!("{member:?} has an image at {image}, applied is {applied}")
+            format!(
+                "{} has a checkpoint at index {image}, but it has only applied up to index \
+                 {applied}",
+                show::member(member)
+            )
         })
     }
 
@@ -43,7 +47,11 @@ impl Images {
         applied: u64,
     ) -> Result<(), Violation> {
         facts.expect("raft.purge-order", index <= applied, || {
-            format!("{member:?} wants an image at {index} written, applied is {applied}")
+            format!(
+                "{} started a checkpoint at index {index}, but it has only applied up to index \
+                 {applied}",
+                show::member(member)
+            )
         })
     }
 
@@ -62,7 +70,9 @@ impl Images {
             let index = record.index.0;
             facts.expect("raft.purge-order", index <= there, || {
                 format!(
-                    "{member:?} says in its log that there is an image at {index}, it is at {there}"
+                    "{} recorded a snapshot at index {index} in its WAL, but the checkpoint on \
+                     its disk is at index {there}",
+                    show::member(member)
                 )
             })?;
         }
@@ -94,13 +104,23 @@ pub fn check_purged(
     let is_needed = firsts.get(1).is_none_or(|next| *next >= before);
     let is_kept = removed == 0 || firsts.first().is_some_and(|first| *first <= before);
     facts.expect("raft.purged", is_needed && is_kept, || {
-        format!("{member:?} has purged its log before {before}, and keeps files from {firsts:?} on")
+        let how = if is_kept { "too few" } else { "too many" };
+        format!(
+            "{} removed {how} WAL segments when it purged entries before index {before}: the \
+             remaining segments start at indexes {}",
+            show::member(member),
+            show::list(firsts)
+        )
     })
 }
 
 fn check(facts: &mut Facts, member: MemberId, before: u64, image: u64) -> Result<(), Violation> {
     facts.expect("raft.purge-order", before <= image + 1, || {
-        format!("{member:?} purges its log before {before}, its image is at {image}")
+        format!(
+            "{} purged log entries before index {before}, but its checkpoint only covers up to \
+             index {image}",
+            show::member(member)
+        )
     })
 }
 

@@ -7,7 +7,7 @@ use quorate_core::types::MemberId;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request;
 
-use super::{Facts, Violation};
+use super::{Facts, Violation, show};
 
 /// What etcd counts for a put beside its key and its value.
 const PUT_BYTES: u64 = 256;
@@ -41,11 +41,13 @@ pub fn check_done(
         let fits = bytes + cost_bytes < quota_bytes;
         facts.expect("quota.refused", fits, || {
             format!(
-                "{member:?} takes {cost_bytes} bytes, its database had {bytes} of {quota_bytes} when the request {when}"
+                "{} acknowledged a write of {cost_bytes} bytes, but its database already used \
+                 {bytes} of its {quota_bytes}-byte quota when the request {when}",
+                show::member(member)
             )
         })
     };
-    check("came", room.came_bytes)?;
+    check("arrived", room.came_bytes)?;
     match room.applied_bytes {
         Some(bytes) => check("was applied", bytes),
         None => Ok(()),
@@ -65,7 +67,9 @@ pub fn check_no_space(
     let is_over = cost_bytes > 0 && peak_bytes + cost_bytes >= quota_bytes;
     facts.expect("quota.space", is_over, || {
         format!(
-            "{member:?} has no space for {request:?}, its database has {peak_bytes} of {quota_bytes} bytes"
+            "{} rejected a write of {cost_bytes} bytes for lack of space, but its database used \
+             at most {peak_bytes} of its {quota_bytes}-byte quota",
+            show::member(member)
         )
     })
 }
@@ -80,7 +84,11 @@ pub fn check_size(
     let held_bytes: usize = kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum();
     let least_bytes = empty_bytes + held_bytes as u64;
     facts.expect("quota.refused", size_bytes >= least_bytes, || {
-        format!("{member:?} counts {size_bytes} bytes, with its keys and values it has {least_bytes} at least")
+        format!(
+            "{} reports a database size of {size_bytes} bytes, but its keys and values need at \
+             least {least_bytes} bytes",
+            show::member(member)
+        )
     })
 }
 

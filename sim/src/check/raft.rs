@@ -1,6 +1,7 @@
 //! Raft's invariants, judged from what the members emit, write and say of themselves.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
 use quorate_core::boundary::Write;
 use quorate_core::types::{MemberId, WriteNumber};
@@ -12,7 +13,7 @@ use super::durability::{Found, check_found};
 use super::ledger::Ledger;
 use super::members::History;
 use super::shadow::Shadow;
-use super::{Facts, Violation, commitment, intersection, promotion};
+use super::{Facts, Violation, commitment, intersection, promotion, show};
 use crate::by_member::ByMember;
 
 /// What a member says of itself.
@@ -26,6 +27,21 @@ pub struct Position {
     pub applied: u64,
     /// Whether it leads.
     pub leads: bool,
+}
+
+impl fmt::Display for Position {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self {
+            term,
+            committed,
+            applied,
+            ..
+        } = self;
+        write!(
+            f,
+            "term {term}, commit index {committed}, applied index {applied}"
+        )
+    }
 }
 
 /// Everything that is remembered to judge by.
@@ -119,8 +135,8 @@ impl Raft {
         let voters = &self.history.at(index).voters;
         match voters.iter().filter(|it| self.holds(**it, entry)).count() {
             0 => "no voter",
-            holders if 2 * holders == voters.len() => "just one half of the voters",
-            _ => "a minority",
+            holders if 2 * holders == voters.len() => "only half of the voters",
+            _ => "only a minority of the voters",
         }
     }
 
@@ -136,7 +152,12 @@ impl Raft {
             written.is_some_and(|(written, _)| written != *entry)
         });
         facts.expect("durable.recovered", changed.is_none(), || {
-            format!("{member:?} has read an entry that nobody wrote: {changed:?}")
+            let index = changed.map_or(0, |entry| entry.index);
+            format!(
+                "{} recovered an altered log entry: entry {index} differs from what was \
+                 originally written",
+                show::member(member)
+            )
         })
     }
 
@@ -151,7 +172,8 @@ impl Raft {
         let (before, shadow) = (followed.shadow.write_last.0, &mut followed.shadow);
         facts.expect("contract.output", write.number.0 == before + 1, || {
             format!(
-                "write {} of {member:?} comes after {before}",
+                "{} issued WAL writes out of sequence: write {} followed write {before}",
+                show::member(member),
                 write.number.0
             )
         })?;
@@ -163,7 +185,8 @@ impl Raft {
                 first.index > committed || keeps,
                 || {
                     format!(
-                        "{member:?} replaces entry {}, committed are {committed}",
+                        "{} overwrote entry {}, but its commit index was already {committed}",
+                        show::member(member),
                         first.index
                     )
                 },
@@ -174,7 +197,8 @@ impl Raft {
         let follows = shadow.emit(write, restored);
         facts.expect("contract.output", follows, || {
             format!(
-                "write {} of {member:?} leaves a gap in its log",
+                "{} left a gap in its log with WAL write {}",
+                show::member(member),
                 write.number.0
             )
         })?;
@@ -186,9 +210,18 @@ impl Raft {
                 "raft.log-matching",
                 *known == (entry.clone(), before),
                 || {
+                    let how = match known.1 {
+                        term if term == before => "the contents differ".to_owned(),
+                        term => format!(
+                            "the previous entry has term {before} here and term {term} there"
+                        ),
+                    };
                     format!(
-                        "entry {} of term {} after term {before} on {member:?}, elsewhere after {}",
-                        entry.index, entry.term, known.1
+                        "{} wrote entry {} in term {}, which conflicts with an earlier copy that \
+                         has the same index and term: {how}",
+                        show::member(member),
+                        entry.index,
+                        entry.term
                     )
                 },
             )?;
@@ -207,6 +240,11 @@ impl Raft {
     pub fn led(&self) -> u64 {
         let newest = self.leaders.last_key_value();
         newest.map_or(0, |(term, _)| *term)
+    }
+
+    /// The member that was elected in a term, if any.
+    pub(crate) fn leader_in(&self, term: u64) -> Option<MemberId> {
+        self.leaders.get(&term).copied()
     }
 
     /// A leader that has applied everything up to `applied` has put these entries into its log.
@@ -251,11 +289,25 @@ impl Raft {
         self.confirmations.on_send(message);
         let shadow = &self.members[&from].shadow;
         let HardState { term, vote, .. } = shadow.hard_state;
-        let said =
-            || format!("{from:?} says {message:?}, its disk holds term {term}, vote {vote:x}");
-        let voted = || match shadow.awaits_hard_state() {
-            true => format!("a vote leaves before its sync: {}", said()),
-            false => format!("a vote is not written at all: {}", said()),
+        let voted = || {
+            let how = match shadow.awaits_hard_state() {
+                true => "before fsync",
+                false => "without writing it to disk",
+            };
+            let candidate = match message.kind() {
+                Ok(MessageType::MsgVote) => "itself".to_owned(),
+                _ => show::member(MemberId(message.to)),
+            };
+            let stored = match vote {
+                0 => "no vote".to_owned(),
+                _ => format!("a vote for {}", show::member(MemberId(vote))),
+            };
+            format!(
+                "{} cast a vote {how}: it voted for {candidate} in term {}, but its disk has term \
+                 {term} and {stored}",
+                show::member(from),
+                message.term
+            )
         };
         match message.kind() {
             Ok(MessageType::MsgAppResp) if !message.reject => {
@@ -263,8 +315,13 @@ impl Raft {
                 let kept = shadow.has_reached(message.term, message.index);
                 facts.expect("raft.promise", kept, || {
                     format!(
-                        "entries are acknowledged before they are synced: {}, log to {last}",
-                        said()
+                        "{} acknowledged entries before fsync: it acknowledged index {} to {} in \
+                         term {}, but its disk has term {term} and a log that ends at index \
+                         {last}",
+                        show::member(from),
+                        message.index,
+                        show::member(MemberId(message.to)),
+                        message.term
                     )
                 })
             }
@@ -294,7 +351,12 @@ impl Raft {
     ) -> Result<(), Violation> {
         let voted = *self.votes.entry((voter, term)).or_insert(candidate);
         facts.expect("raft.one-vote", voted == candidate, || {
-            format!("{voter:?} votes for {candidate:?} in term {term} after {voted:?}")
+            format!(
+                "{} voted for {} in term {term}, but it had already voted for {} in that term",
+                show::member(voter),
+                show::member(candidate),
+                show::member(voted)
+            )
         })
     }
 
@@ -306,7 +368,11 @@ impl Raft {
     ) -> Result<(), Violation> {
         let leader = *self.leaders.entry(term).or_insert(member);
         facts.expect("raft.election-safety", leader == member, || {
-            format!("{member:?} leads in term {term}, and so does {leader:?}")
+            format!(
+                "{} and {} were both leader in term {term}",
+                show::member(member),
+                show::member(leader)
+            )
         })
     }
 
@@ -330,7 +396,10 @@ impl Raft {
             && position.applied <= position.committed.max(followed.restored)
             && position.committed <= last;
         facts.expect("raft.monotone", grows, || {
-            format!("{member:?} is at {position:?} after {before:?}, its log ends at {last}")
+            format!(
+                "{} moved from ({before}) to ({position}), and its log ends at index {last}",
+                show::member(member)
+            )
         })?;
         followed.known_durable = followed.shadow.durable.last();
         if position.committed > before.committed {
@@ -364,7 +433,11 @@ impl Raft {
         let complete = newest.is_none_or(|entry| shadow.memory.entry(index) == Some(entry));
         facts.expect("raft.leader-completeness", complete, || {
             let term = position.term;
-            format!("{member:?} leads in term {term} without the committed entry {index}")
+            format!(
+                "{} became leader in term {term}, but its log does not contain committed entry \
+                 {index}",
+                show::member(member)
+            )
         })
     }
 
@@ -388,7 +461,9 @@ impl Raft {
                 facts.expect("raft.committed-immutable", known.entry == *entry, || {
                     let (here, there) = (entry.term, known.entry.term);
                     format!(
-                        "{member:?} commits entry {index} of term {here}, it was of term {there}"
+                        "{} committed entry {index} from term {here}, but a different entry from \
+                         term {there} was already committed at that index",
+                        show::member(member)
                     )
                 })?;
             } else {
@@ -397,7 +472,8 @@ impl Raft {
                 facts.expect("raft.committed-on-quorum", is_agreed, || {
                     let holders = self.holders(entry, before.applied);
                     format!(
-                        "{member:?} commits what {holders} has synced: entry {index} of term {}",
+                        "{} committed entry {index} (term {}), which {holders} had synced to disk",
+                        show::member(member),
                         entry.term
                     )
                 })?;
@@ -434,7 +510,11 @@ impl Raft {
         let followed = self.members.get_mut(&member).expect("a member");
         facts.expect("durable.recovered", found.base <= ledger.last(), || {
             let (base, last) = (found.base, ledger.last());
-            format!("{member:?} has a checkpoint at {base}, committed are {last}")
+            format!(
+                "{} restarted from a checkpoint at index {base}, but the cluster has only \
+                 committed up to index {last}",
+                show::member(member)
+            )
         })?;
         check_found(facts, "durable.recovered", member, &followed.shadow, found)?;
         let durable = &followed.shadow.durable;

@@ -14,8 +14,8 @@ use quorate_proto::{decode, etcdserverpb as pb};
 
 use super::ledger::Ledger;
 use super::members::{History, Members};
-use super::state::{check_content, check_revisions, is_row_of};
-use super::{Facts, Violation, auth, configuration};
+use super::state::{check_content, check_revisions, is_row_of, row_difference, show_row};
+use super::{Facts, Violation, auth, configuration, show};
 use crate::model::Change;
 
 /// What is remembered of images, and to judge them by.
@@ -48,7 +48,10 @@ impl Images {
         image: Bytes,
     ) -> Result<(), Violation> {
         let wrong = |what: String| {
-            let detail = format!("the image of {member:?} at {index}: {what}");
+            let detail = format!(
+                "{} has an unreadable checkpoint at index {index}: {what}",
+                show::member(member)
+            );
             Violation::new("snapshot.content", detail)
         };
         let (contents, rows) = load(image).map_err(|error| wrong(error.to_string()))?;
@@ -59,7 +62,7 @@ impl Images {
         let view = store.view();
         check_revisions(facts, ledger, member, index, &view)
             .and_then(|()| check_content(facts, ledger, member, &view))
-            .map_err(|it| it.means("an image is restored to a wrong store"))?;
+            .map_err(|it| it.means("restoring a checkpoint gives the wrong state"))?;
         self.check_written(facts, (ledger, history), member, index, (contents, rows))
     }
 
@@ -84,10 +87,16 @@ impl Images {
             || {
                 let how = match place.0.0.cmp(&index) {
                     Ordering::Less => "an earlier index",
-                    Ordering::Equal => "another term",
+                    Ordering::Equal => "a different term",
                     Ordering::Greater => "a later index",
                 };
-                format!("{member:?} gives {how} to its image at {index} of term {term}: {place:?}")
+                format!(
+                    "{} recorded {how} in a checkpoint than its data has: the data is at index \
+                     {index} (term {term}), but the checkpoint says index {} (term {})",
+                    show::member(member),
+                    place.0.0,
+                    place.1.0
+                )
             },
         )?;
         let rules = ledger.model().auth_at(index);
@@ -95,7 +104,18 @@ impl Images {
         let leases: BTreeMap<_, _> = contents.leases.iter().map(|it| (it.id, it.ttl)).collect();
         let expected = leases_at(ledger, index);
         facts.expect("snapshot.content", leases == expected, || {
-            format!("the image of {member:?} at {index} has {leases:?}, expected {expected:?}")
+            let [leases, expected] = [&leases, &expected].map(|leases| {
+                show::list(
+                    leases
+                        .iter()
+                        .map(|(id, ttl)| format!("lease {id} with TTL {ttl} s")),
+                )
+            });
+            format!(
+                "{} has the wrong leases in its checkpoint at index {index}: {leases}, but the \
+                 committed log gives {expected}",
+                show::member(member)
+            )
         })?;
         self.read(ledger);
         self.check_told(facts, member, index, &contents)?;
@@ -116,7 +136,12 @@ impl Images {
         };
         let first = self.first.entry(index).or_insert_with(|| contents.clone());
         facts.expect("snapshot.content", *first == contents, || {
-            format!("the image of {member:?} at {index} has {contents:?}, another one {first:?}")
+            format!(
+                "{} has different metadata than an earlier checkpoint at the same index {index}: \
+                 {}",
+                show::member(member),
+                show::difference(&contents, &*first)
+            )
         })
     }
 
@@ -160,7 +185,21 @@ impl Images {
             "snapshot.content",
             contents.cluster_version.as_ref() == version
                 && contents.finished_compact == contents.scheduled_compact,
-            || format!("the image of {member:?} at {index} has {contents:?}, expected {version:?}"),
+            || {
+                let found = contents.cluster_version.as_ref();
+                if found == version {
+                    return format!(
+                        "{} has an unfinished compaction in its checkpoint at index {index}",
+                        show::member(member)
+                    );
+                }
+                let [found, version] = [found, version].map(|it| it.map_or("none", String::as_str));
+                format!(
+                    "{} has the wrong cluster version in its checkpoint at index {index}: \
+                     {found}, but the committed log gives {version}",
+                    show::member(member)
+                )
+            },
         )?;
         // Founders know each other's names from the beginning.
         let mut others = contents.members.iter().filter(|it| {
@@ -169,7 +208,17 @@ impl Images {
         });
         let wrong = others.next();
         facts.expect("snapshot.content", wrong.is_none(), || {
-            format!("the image of {member:?} at {index} has {wrong:?}, said was {names:?}")
+            let wrong = wrong.expect("only a wrong record fails the check");
+            let (name, urls) = names[&wrong.id];
+            format!(
+                "{} has wrong member attributes in its checkpoint at index {index}: {} has name \
+                 {} and client URLs {}, but the committed log gives {name:?} and {}",
+                show::member(member),
+                show::member(wrong.id),
+                show::quoted(wrong.name.as_bytes()),
+                show::list(&wrong.client_urls),
+                show::list(urls)
+            )
         })
     }
 }
@@ -193,15 +242,29 @@ fn check_rows(
     let is_as_written = |row: &Row, (main, sub, change): (i64, i64, &Change)| {
         (row.main, row.sub) == (main, sub) && is_row_of(row, change)
     };
-    let is_wrong = |row: &&Row| kept.next().is_none_or(|change| !is_as_written(row, change));
-    let wrong = rows.iter().find(is_wrong);
+    let mut pairs = rows.iter().map(|row| (row, kept.next()));
+    let wrong = pairs.find(|(row, change)| change.is_none_or(|change| !is_as_written(row, change)));
     let missing = kept.next();
-    facts.expect("snapshot.rows", wrong.is_none() && missing.is_none(), || {
-        format!(
-            "the image of {member:?} at {index}, compacted to {compacted}, has {wrong:?} where the log has something \
-             else or nothing; next would be {missing:?}"
-        )
-    })
+    facts.expect(
+        "snapshot.rows",
+        wrong.is_none() && missing.is_none(),
+        || {
+            let problem = match (wrong, missing) {
+                (Some((row, Some((.., change)))), _) => format!(
+                    "it has {} in place of {change}{}",
+                    show_row(row),
+                    row_difference(row, change)
+                ),
+                (Some((row, None)), _) => format!("it should not contain {}", show_row(row)),
+                (None, missing) => format!("it lacks {}", missing.expect("the check failed").2),
+            };
+            format!(
+                "{} has the wrong key history in its checkpoint at index {index} ({}): {problem}",
+                show::member(member),
+                show::compaction(compacted)
+            )
+        },
+    )
 }
 
 fn check_members(

@@ -11,7 +11,7 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::KeyValue;
 
 use super::ledger::Ledger;
-use super::{Facts, Violation};
+use super::{Facts, Violation, show};
 use crate::model::Change;
 
 /// The `HashKV` that was first seen at each (revision, compact revision).
@@ -38,7 +38,12 @@ pub fn check_revisions(
     let found = (view.revision().0, view.compact_revision().0);
     let expected = ledger.revisions_at(applied);
     facts.expect("state.revision", expected == Some(found), || {
-        format!("{member:?} is at {found:?} with index {applied} applied, expected {expected:?}")
+        let expected = expected.map_or("no such index".to_owned(), show::revisions);
+        format!(
+            "{} is at {} after applying index {applied}, but the committed log gives {expected}",
+            show::member(member),
+            show::revisions(found)
+        )
     })
 }
 
@@ -53,7 +58,11 @@ pub fn check_content(
     let found = view.range(&everything());
     let expected = ledger.model().range(&everything(), revision, compacted);
     facts.expect("state.content", found == expected, || {
-        format!("{member:?} holds {found:?} at revision {revision}, expected {expected:?}")
+        let difference = show::result_difference(&found, &expected, show::range_difference);
+        format!(
+            "{} has the wrong data at revision {revision}: {difference}",
+            show::member(member)
+        )
     })
 }
 
@@ -72,13 +81,27 @@ pub fn check_history(
         let found = place.ok().map(|place| &rows[place]);
         let holds = found.is_some_and(|row| is_row_of(row, change));
         facts.expect("state.content", holds, || match found {
-            None => format!("{member:?} has lost a row that no compaction may take: {change}, compacted to {compacted}"),
-            Some(row) => format!("{member:?} has another row than the log makes: {row:?}, expected {change}"),
+            None => format!(
+                "{} is missing history that compaction must keep: {change} ({})",
+                show::member(member),
+                show::compaction(compacted)
+            ),
+            Some(row) => format!(
+                "{} stores the wrong change in its history: {}, but the committed log gives \
+                 {change}{}",
+                show::member(member),
+                show_row(row),
+                row_difference(row, change)
+            ),
         })?;
     }
     let unindexed = view.first_unindexed();
     facts.expect("state.content", unindexed.is_none(), || {
-        format!("{member:?} has a row that its index does not know, at {unindexed:?}")
+        let revision = unindexed.unwrap_or_default().0;
+        format!(
+            "{} stores a change that is missing from its key index, at revision {revision}",
+            show::member(member)
+        )
     })
 }
 
@@ -88,6 +111,27 @@ pub(super) fn is_row_of(row: &Row, change: &Change) -> bool {
     row.tombstone == change.deleted
         && kv.key == change.kv.key
         && (change.deleted || kv == change.kv)
+}
+
+/// Describes a stored row in the same words as a [`Change`].
+pub(super) fn show_row(row: &Row) -> String {
+    let kv = KeyValue::decode(row.key_value.clone()).unwrap_or_default();
+    let what = if row.tombstone { "deletion" } else { "put" };
+    format!(
+        "the {what} of key {} at revision {}",
+        show::quoted(&kv.key),
+        row.main
+    )
+}
+
+/// Names the differing field if a row and a change are puts of the same key, which read alike.
+pub(super) fn row_difference(row: &Row, change: &Change) -> String {
+    let kv = KeyValue::decode(row.key_value.clone()).unwrap_or_default();
+    let is_same_put = kv.key == change.kv.key && !row.tombstone && !change.deleted;
+    match is_same_put && kv != change.kv {
+        true => format!(" ({})", show::difference(&kv, &change.kv)),
+        false => String::new(),
+    }
 }
 
 impl Hashes {
@@ -102,7 +146,12 @@ impl Hashes {
         let found = view.hash_kv(Revision(revision));
         let is_there = found != Err(RequestError::FutureRev) || revision > view.revision().0;
         facts.expect("state.content", is_there, || {
-            format!("{member:?} does not know its own revision {revision}")
+            format!(
+                "{} rejected HashKV for revision {revision} as a future revision, but it is \
+                 already at revision {}",
+                show::member(member),
+                view.revision().0
+            )
         })?;
         let Ok(found) = found else {
             return Ok(None);
@@ -123,7 +172,10 @@ impl Hashes {
         let known = *self.0.entry(at).or_insert(hash);
         facts.expect("state.content", known == hash, || {
             format!(
-                "{member:?} has hash {hash:08x} at (revision, compact) {at:?}, others {known:08x}"
+                "{} computed HashKV {hash:08x} at {}, but an earlier HashKV for the same \
+                 revisions was {known:08x}",
+                show::member(member),
+                show::revisions(at)
             )
         })
     }

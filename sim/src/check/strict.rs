@@ -5,7 +5,7 @@ use quorate_core::boundary::MembersChange;
 use quorate_core::error::RequestError;
 use quorate_core::types::MemberId;
 
-use super::{Facts, Violation};
+use super::{Facts, Violation, show};
 
 /// A voter, as the member that is asked sees it.
 #[derive(Clone, Copy, Debug)]
@@ -76,8 +76,12 @@ pub fn check_answer(
         (Some(_), None) => false,
     };
     facts.expect("members.strict", is_right, || {
+        let [refused, expected] =
+            [refused, expected].map(|error| error.map_or("no rejection".to_owned(), show::error));
         format!(
-            "{member:?} had to refuse a change for {expected:?}, and refuses it for {refused:?}"
+            "{} applied the strict reconfiguration check incorrectly: got {refused}, expected \
+             {expected}",
+            show::member(member)
         )
     })
 }

@@ -10,7 +10,7 @@ use quorate_proto::etcdserverpb as pb;
 
 use super::ledger::Ledger;
 use super::state::everything;
-use super::{Facts, Violation};
+use super::{Facts, Violation, show};
 
 /// A member tells of some leases; of all that there are, or, asked about one, of that one if it knows it. `floor` is the
 /// last committed index when it was asked.
@@ -38,11 +38,23 @@ pub fn check_told(
     let over = told
         .iter()
         .find(|id| !there.contains(id) && !ended.contains(id));
-    facts.expect("lease.known", missing.is_none() && over.is_none(), || {
-        format!(
-            "{member:?} tells of {told:?}, asked at {floor}; missing: {missing:?}, over: {over:?}"
-        )
-    })
+    facts.expect(
+        "lease.known",
+        missing.is_none() && over.is_none(),
+        || match (missing, over) {
+            (Some(lease), _) => format!(
+                "{} did not report lease {lease}, which existed when the request arrived at \
+                 commit index {floor}",
+                show::member(member)
+            ),
+            (None, over) => format!(
+                "{} reported lease {}, which did not exist when the request arrived at commit \
+                 index {floor}",
+                show::member(member),
+                over.unwrap_or(&0)
+            ),
+        },
+    )
 }
 
 /// A member tells which keys a lease has: those that its store has with it.
@@ -58,7 +70,13 @@ pub fn check_attached(
     let keys: BTreeSet<_> = told.keys.iter().cloned().collect();
     facts.expect("lease.known", keys == expected, || {
         let lease = told.id;
-        format!("{member:?} says that lease {lease} has the keys {keys:?}, stored are {expected:?}")
+        let [keys, expected] =
+            [&keys, &expected].map(|keys| show::list(keys.iter().map(|key| show::quoted(key))));
+        format!(
+            "{} reported the keys {keys} for lease {lease}, but its store has {expected} attached \
+             to that lease",
+            show::member(member)
+        )
     })
 }
 
@@ -78,9 +96,12 @@ pub fn check_left(
     let is_granted = granted.is_none_or(|ttl| [0, ttl].contains(&told.granted_ttl));
     let is_possible = is_granted && (-off..=told.granted_ttl + off).contains(&told.ttl);
     facts.expect("lease.known", is_possible, || {
-        let (left, granted) = (told.ttl, told.granted_ttl);
+        let (lease, left, total) = (told.id, told.ttl, told.granted_ttl);
+        let actual = granted.map_or(String::new(), |ttl| format!(" (granted TTL: {ttl} s)"));
         format!(
-            "{member:?} says that {left} s of {granted} s are left after {elapsed} s of a run: {told:?}"
+            "{} reported an impossible TTL for lease {lease}{actual}: {left} s of {total} s \
+             remaining, {elapsed} s into the run",
+            show::member(member)
         )
     })
 }

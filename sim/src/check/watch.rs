@@ -1,6 +1,7 @@
 //! Watch: filtered, ordered, unique, atomic and complete, judged against the history of the model.
 
 use std::cmp::Ordering;
+use std::fmt;
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -9,12 +10,12 @@ use quorate_proto::mvccpb::event::EventType;
 use quorate_proto::mvccpb::{Event, KeyValue};
 
 use super::ledger::Ledger;
-use super::{Facts, Violation};
+use super::{Facts, Violation, show};
 use crate::model::{Change, in_range};
 
 /// Two ways to lose one's place, whether a response shows it or the member's cursor.
-const GOES_BACK: &str = "a watch goes back to what its client has had";
-const SKIPS: &str = "a watch skips a change";
+const GOES_BACK: &str = "a watch went back to an earlier revision";
+const SKIPS: &str = "a watch skipped an event";
 
 /// One watch as its client follows it, over all connections.
 #[derive(Clone, Debug)]
@@ -40,6 +41,12 @@ pub enum Heard {
     Compacted(i64),
     /// It was refused or cancelled for another reason.
     Cancelled,
+}
+
+impl fmt::Display for Follow {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "the watch on {}", show::keys(&self.key, &self.range_end))
+    }
 }
 
 impl Follow {
@@ -87,7 +94,10 @@ impl Follow {
         cursor: i64,
     ) -> Result<(), Violation> {
         facts.expect("watch.delivery", cursor >= asked, || {
-            format!("a watch begins too early: at revision {cursor}, {self:?} asked for {asked}")
+            format!(
+                "a watch started too early: {self} requested revision {asked}, but the member \
+                 will deliver from revision {cursor}"
+            )
         })?;
         let (first, end) = (cursor.min(self.next), cursor.max(self.next));
         let changes = ledger.model().changes_from(first.max(1)).iter();
@@ -96,7 +106,11 @@ impl Follow {
         facts.expect("watch.delivery", self.next == 0 || wrong.is_none(), || {
             let how = if cursor < self.next { GOES_BACK } else { SKIPS };
             let wrong = wrong.expect("it does not hold");
-            format!("{how}: {self:?} goes on at revision {cursor}, between them is {wrong}")
+            format!(
+                "{how}: the member will continue {self} at revision {cursor}, but the client \
+                 needs revision {} next, and {wrong} lies in between",
+                self.next
+            )
         })
     }
 
@@ -112,7 +126,12 @@ impl Follow {
         let known = ledger.model().compacted();
         let fits = self.next < compacted && compacted <= known;
         facts.expect("watch.compacted", fits, || {
-            format!("{self:?} is cancelled with {compacted}, the log says {known}")
+            format!(
+                "a watch was wrongly canceled as compacted: {self} needed revision {} and was \
+                 given compact revision {compacted} (the committed log is {})",
+                self.next,
+                show::compaction(known)
+            )
         })?;
         Ok(Heard::Compacted(compacted))
     }
@@ -140,9 +159,22 @@ impl Follow {
                 let how = match change.map(|change| revision.cmp(&change.kv.mod_revision)) {
                     _ if revision < self.next => GOES_BACK,
                     Some(Ordering::Greater) => SKIPS,
-                    _ => "a watch tells what the log does not make",
+                    _ => "a watch delivered a wrong event",
                 };
-                format!("{how}: {self:?} gets {event:?}, expected {change:?}")
+                let expected = match change {
+                    None => format!("no event was due from revision {} on", self.next),
+                    Some(change) if change.to_string() == show_event(event) => match &event.kv {
+                        Some(kv) if *kv != change.kv => {
+                            format!("its {}", show::difference(kv, &change.kv))
+                        }
+                        _ => "its previous key-value pair is wrong".to_owned(),
+                    },
+                    Some(change) => format!("the next event should have been {change}"),
+                };
+                format!(
+                    "{how}: {self} received {}, but {expected}",
+                    show_event(event)
+                )
             })?;
             last = change.map_or(0, |change| change.kv.mod_revision);
         }
@@ -151,10 +183,15 @@ impl Follow {
         facts.expect(
             "watch.delivery",
             next != Some(last) && header >= last,
-            || {
-                format!(
-                    "{self:?} gets revision {last} in parts, or with the header revision {header}"
-                )
+            || match next == Some(last) {
+                true => format!(
+                    "a revision was split across responses: {self} received only some of the \
+                     events of revision {last}"
+                ),
+                false => format!(
+                    "a response header is behind its events: {self} received revision {last} with \
+                     header revision {header}"
+                ),
             },
         )?;
         self.next = last + 1;
@@ -211,11 +248,16 @@ impl Follow {
         let missed = self.outstanding(ledger).next();
         let missed = missed.filter(|change| change.kv.mod_revision <= revision);
         let fits = missed.is_none() && revision + 1 >= self.next;
-        facts.expect("watch.progress", fits, || {
-            match missed {
-                Some(missed) => format!("progress runs ahead of events: {self:?} is told of {revision}, missed is {missed:?}"),
-                None => format!("progress lies before what is wanted: {self:?} is told of {revision}"),
-            }
+        facts.expect("watch.progress", fits, || match missed {
+            Some(missed) => format!(
+                "a progress notification overtook an event: {self} was notified of revision \
+                 {revision}, but had not received {missed}"
+            ),
+            None => format!(
+                "a progress notification went backward: {self} was notified of revision \
+                 {revision}, but it is waiting for revision {} or later",
+                self.next
+            ),
         })?;
         self.next = self.next.max(revision + 1);
         Ok(())
@@ -238,7 +280,10 @@ pub fn check_length(
     });
     let (length, events) = (sent.encoded_len(), sent.events.len());
     facts.expect("watch.delivery", events < 2 || length <= bytes_max, || {
-        format!("{events} events come in one part of {length} bytes, {bytes_max} may")
+        format!(
+            "a watch response fragment is too large: {events} events in {length} bytes, but the \
+             limit is {bytes_max} bytes"
+        )
     })
 }
 
@@ -252,6 +297,16 @@ fn is_gone(ledger: &Ledger, change: &Change) -> bool {
         .skip_while(|other| *other != change)
         .skip(1);
     revision <= ledger.model().compacted() && later.any(|other| other.kv.key == change.kv.key)
+}
+
+/// Describes an event in the same words as a [`Change`].
+fn show_event(event: &Event) -> String {
+    let change = Change {
+        kv: event.kv.clone().unwrap_or_default(),
+        deleted: event.r#type == EventType::Delete as i32,
+        before: None,
+    };
+    change.to_string()
 }
 
 #[cfg(test)]

@@ -40,7 +40,7 @@ impl std::fmt::Display for Change {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let what = if self.deleted { "deletion" } else { "put" };
         let (key, revision) = (self.kv.key.escape_ascii(), self.kv.mod_revision);
-        write!(f, "the {what} of {key} at revision {revision}")
+        write!(f, "the {what} of key \"{key}\" at revision {revision}")
     }
 }
 

@@ -25,7 +25,7 @@ use super::clients::PROBE;
 use super::ending::{LOOK_NS, Stage};
 use super::workload::{Call, delete, probe_key, probe_put, propose};
 use super::{Event, World};
-use crate::check::Violation;
+use crate::check::{Violation, show};
 use crate::plan::Alteration;
 use crate::random::Stream;
 use crate::trace::line;
@@ -147,7 +147,7 @@ impl World {
             return Ok(false);
         };
         self.facts.expect("corruption.found", !is_late, || {
-            format!("nobody was told that {difference}")
+            format!("CORRUPT was not raised, although {difference}")
         })?;
         self.count("altered data waited for");
         Ok(true)
@@ -156,7 +156,7 @@ impl World {
     /// What is still to come before nothing changes any more.
     fn not_at_rest(&self) -> Option<String> {
         if self.leader().is_none() {
-            return Some("nobody leads".to_owned());
+            return Some("the cluster has no leader".to_owned());
         }
         let last = self.ledger.last();
         self.members().into_iter().find_map(|member| {
@@ -166,9 +166,14 @@ impl World {
                 return None;
             }
             if machine.process.is_none() {
-                return Some(format!("{member:?} does not run"));
+                return Some(format!("{} is not running", show::member(member)));
             }
-            (applied != last).then(|| format!("{member:?} is at {applied} of {last}"))
+            (applied != last).then(|| {
+                format!(
+                    "{} has applied index {applied}, but the commit index is {last}",
+                    show::member(member)
+                )
+            })
         })
     }
 
@@ -239,7 +244,12 @@ impl World {
                 || other.compact_revision() > own.compact_revision();
             is_told && is_ahead || differs(hash, other)
         });
-        differing.map(|(member, _)| format!("{member:?} holds other data"))
+        differing.map(|(member, _)| {
+            format!(
+                "{} has different data than the leader",
+                show::member(*member)
+            )
+        })
     }
 
     /// What the comparison of compactions must find now, if it is switched on.
@@ -249,7 +259,12 @@ impl World {
         let hashes = own.compaction_hashes();
         let newest = hashes.iter().max_by_key(|hash| hash.hash_revision)?;
         let differing = others.iter().find(|(_, other)| differs(*newest, other));
-        differing.map(|(member, _)| format!("{member:?} has compacted other data"))
+        differing.map(|(member, _)| {
+            format!(
+                "{} has a different compaction hash than the leader",
+                show::member(*member)
+            )
+        })
     }
 
     /// Nothing else went on when the last compaction began: members must have its hash.
@@ -264,7 +279,12 @@ impl World {
             let hashes = view.compaction_hashes();
             hashes.iter().any(|hash| hash.hash_revision == compacted)
         };
-        (!views.any(has_hash)).then(|| format!("no member has a hash of {compacted:?}"))
+        (!views.any(has_hash)).then(|| {
+            format!(
+                "no member has a hash for the compaction at revision {}",
+                compacted.0
+            )
+        })
     }
 
     /// CORRUPT is raised: all members know it, change nothing and answer reads.
@@ -282,7 +302,12 @@ impl World {
                 let told = process.node.status().alarms;
                 self.facts
                     .expect("corruption.refusal", *told == alarms, || {
-                        format!("{member:?} tells of {told:?}, raised are {alarms:?}")
+                        format!(
+                            "{} reports the alarms {}, but the committed log gives {}",
+                            show::member(member),
+                            show::alarms(&told),
+                            show::alarms(&alarms)
+                        )
                     })?;
             }
             let Stage::Suspecting { answers, .. } = &self.stage else {
@@ -305,7 +330,10 @@ impl World {
             return Ok(false);
         }
         self.facts.expect("converge.live", in_time, || {
-            format!("{member:?} answers nothing in a corrupt cluster")
+            format!(
+                "{} did not both reject writes and serve reads while CORRUPT was raised",
+                show::member(member)
+            )
         })?;
         Ok(true)
     }
@@ -379,13 +407,28 @@ impl World {
             other.hash.compact_revision == own.hash.compact_revision
                 && other.hash.hash != own.hash.hash
         });
+        let verdict = match starts {
+            true => "passed the initial corruption check",
+            false => "failed the initial corruption check",
+        };
         self.facts
             .expect("corruption.start", starts != has_other, || {
-                format!("{member:?} has {own:?}, is told {peers:?}, and starts: {starts}")
+                let peers = peers.iter().map(|peer| match &peer.answer {
+                    Ok(other) => {
+                        format!("{}: {}", show::member(peer.member), show::hash(other.hash))
+                    }
+                    Err(error) => format!("{}: {error}", show::member(peer.member)),
+                });
+                format!(
+                    "{} {verdict} with {}, but its peers reported {}",
+                    show::member(member),
+                    show::hash(own.hash),
+                    show::list(peers)
+                )
             })?;
         self.trace
             .event(self.now_ns, &[15, member.0, u64::from(starts)], &[], || {
-                line(&super::name(member), "may start", starts)
+                line(&super::name(member), verdict, "")
             });
         Ok(())
     }

@@ -10,7 +10,7 @@ use quorate_core::replica::{Copied, Work};
 use quorate_core::types::{Index, MemberId, Revision};
 
 use super::{Doing, World};
-use crate::check::{Violation, durability};
+use crate::check::{Violation, durability, show};
 
 /// How long a client takes, about.
 const TAKE_NS: u64 = 100_000_000;
@@ -42,13 +42,20 @@ impl World {
                 return Ok(());
             }
             Err(error) => {
-                let detail = format!("a backup of {member:?} at {index} ends early: {error}");
+                let detail = format!(
+                    "a backup from {} failed before it was complete, at index {index}: {error}",
+                    show::member(member)
+                );
                 return Err(Violation::new("snapshot.content", detail));
             }
         };
         let sent = image.len() as u64;
         self.facts.expect("snapshot.content", sent == bytes, || {
-            format!("a backup of {member:?} at {index} has {sent} bytes, and was to have {bytes}")
+            format!(
+                "a backup from {} has the wrong size at index {index}: {sent} bytes were sent, \
+                 but {bytes} were announced",
+                show::member(member)
+            )
         })?;
         self.count("backup taken");
         // As in the server, the log from there on is copied as well.
@@ -78,7 +85,8 @@ impl World {
         self.facts
             .expect("durable.copied", copies.len() == wanted, || {
                 format!(
-                    "{member:?} was asked for {wanted} copies of its log, and makes {}",
+                    "{} made {} copies of its WAL, but {wanted} were requested",
+                    show::member(member),
                     copies.len()
                 )
             })?;

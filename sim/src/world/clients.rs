@@ -20,7 +20,7 @@ use super::workload::{Call, probe_put};
 use super::{Event, World, name};
 use crate::check::linearizability;
 use crate::check::lock::Entered;
-use crate::check::{Violation, contract, convergence, durability};
+use crate::check::{Violation, contract, convergence, durability, show};
 use crate::load::{Group, Target};
 use crate::random::{Purpose, Stream};
 use crate::trace::line;
@@ -266,7 +266,7 @@ impl World {
         self.trace.event(self.now_ns, &words, &encoded, || {
             line(
                 &name(member),
-                format_args!("is asked by {}", asker(client)),
+                format_args!("request from {}", asker(client)),
                 call.to_string(),
             )
         });
@@ -358,8 +358,8 @@ impl World {
         self.trace.event(self.now_ns, &words, &digest(&result), || {
             line(
                 &name(member),
-                "answers",
-                format_args!("{:x}: {result:?}", ticket.0),
+                "responds",
+                format_args!("request {:x}: {}", ticket.0, show::outcome(&result)),
             )
         });
         self.tell_answer(member, ticket.0, &result);
@@ -370,7 +370,18 @@ impl World {
             .as_ref()
             .is_some_and(|open| answers(&open.call, &result));
         self.facts.expect("contract.answer", fits, || {
-            format!("{member:?} answers {ticket:?} with {result:?}, asked was {open:?}")
+            let (id, outcome) = (ticket.0, show::outcome(&result));
+            match &open {
+                Some(open) => format!(
+                    "{} sent the wrong type of response to request {id:x} ({}): {outcome}",
+                    show::member(member),
+                    open.call
+                ),
+                None => format!(
+                    "{} responded to request {id:x}, which was not pending: {outcome}",
+                    show::member(member)
+                ),
+            }
         })?;
         let open = open.expect("a request that fits");
         match &result {
@@ -485,7 +496,7 @@ impl World {
 /// A client as the trace calls it.
 fn asker(client: usize) -> String {
     match client {
-        PROBE => "the judge".to_owned(),
+        PROBE => "checker".to_owned(),
         OPERATOR => "the operator".to_owned(),
         _ => format!("client {client}"),
     }

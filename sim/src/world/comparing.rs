@@ -19,7 +19,7 @@ use quorate_core::types::{MemberId, Revision};
 
 use super::life::Beginning;
 use super::{Doing, Event, World, name};
-use crate::check::Violation;
+use crate::check::{Violation, show};
 use crate::trace::line;
 
 /// How long a hash takes, about.
@@ -70,7 +70,10 @@ impl World {
             let leads =
                 process.expect("a running member").led_before || self.raft.position(asker).leads;
             self.facts.expect("corruption.asked", leads, || {
-                format!("{asker:?} has everything compared, and does not lead")
+                format!(
+                    "{} started the full corruption check, but it is not the leader",
+                    show::member(asker)
+                )
             })?;
             self.awaits_comparison = false;
         }
@@ -244,8 +247,11 @@ impl World {
     fn note_hash(&mut self, member: MemberId, hashed: Hashed) {
         let words = [13, member.0, u64::from(hashed.hash.hash)];
         self.trace.event(self.now_ns, &words, &[], || {
-            let hashed = format_args!("{hashed:?}").to_string();
-            line(&name(member), "compares", hashed)
+            line(
+                &name(member),
+                "hashes for comparison",
+                show::hash(hashed.hash),
+            )
         });
     }
 

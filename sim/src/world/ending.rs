@@ -27,8 +27,8 @@ use super::clients::PROBE;
 use super::machine::OpenRequest;
 use super::workload::{Call, probe_grant};
 use super::{Event, World};
-use crate::check::Violation;
 use crate::check::convergence::{self, Ending};
+use crate::check::{Violation, show};
 use crate::network::Ill;
 use crate::record::{Place, What};
 use crate::trace::line;
@@ -38,8 +38,6 @@ const OUTSIDE: usize = usize::MAX;
 /// The links of a slow member take about this long at most. A read then needs longer than a member waits before it asks
 /// anew, and less than a client waits: it takes four such ways, each with its tail.
 const SLOW_NS_MAX: u64 = 100_000_000;
-/// A leader must stay for so many election timeouts.
-const STABLE_ELECTIONS: u64 = 2;
 /// Leases from this number on are asked for by settling.
 const PROBE_LEASES: i64 = 1 << 40;
 /// How often it is looked at.
@@ -100,7 +98,7 @@ impl World {
     /// Load and faults end.
     pub(super) fn heal(&mut self) -> Result<(), Violation> {
         self.trace.event(self.now_ns, &[9], &[], || {
-            line("all", "load and faults end", "")
+            line("all", "workload and faults stop", "")
         });
         self.tell(Place::Everywhere, || {
             What::Happens("load and faults end", 0)
@@ -243,7 +241,7 @@ impl World {
     /// Network and disks are as they should be, and all members are on.
     pub(super) fn heal_everywhere(&mut self) -> BTreeSet<MemberId> {
         self.trace.event(self.now_ns, &[12], &[], || {
-            line("all", "everything heals", "")
+            line("all", "all faults heal", "")
         });
         self.tell(Place::Everywhere, || What::Happens("everything heals", 0));
         self.heal_network();
@@ -314,7 +312,8 @@ impl World {
                 return Ok(true);
             }
             let in_time = self.now_ns <= until_ns;
-            self.facts.expect("converge.live", in_time, || missing)?;
+            let detail = || format!("{missing}, long after the faults ended");
+            self.facts.expect("converge.live", in_time, detail)?;
             self.at(self.now_ns + LOOK_NS, Event::Settle);
             self.probe();
             return Ok(true);
@@ -391,7 +390,10 @@ impl World {
             process.is_none_or(|process| process.open.values().any(is_asked))
         });
         if let Some(member) = waits {
-            let missing = format!("{member:?} has not written its checkpoint");
+            let missing = format!(
+                "{} did not write the final checkpoint",
+                show::member(*member)
+            );
             let in_time = self.now_ns <= until_ns;
             self.facts.expect("converge.live", in_time, || missing)?;
             self.at(self.now_ns + LOOK_NS, Event::Settle);
@@ -401,7 +403,8 @@ impl World {
         let kept = members.iter().find(keeps);
         let in_time = kept.is_none() || self.now_ns <= until_ns;
         self.facts.expect("snapshot.discarded", in_time, || {
-            format!("{kept:?} keeps an image that it was sent and has not taken")
+            let member = kept.map(|it| show::member(*it)).unwrap_or_default();
+            format!("{member} still has a snapshot file that it never installed")
         })?;
         if kept.is_some() {
             self.at(self.now_ns + LOOK_NS, Event::Settle);
@@ -411,7 +414,10 @@ impl World {
         let index_of = |member| self.machines[member].image_index;
         let indexes: BTreeSet<_> = members.iter().map(index_of).collect();
         if indexes.len() > 1 {
-            let missing = format!("the checkpoints are at {indexes:?}");
+            let missing = format!(
+                "checkpoint indexes never converged: {}",
+                show::list(indexes)
+            );
             let in_time = self.now_ns <= until_ns;
             self.facts.expect("converge.live", in_time, || missing)?;
             return self.ask_for_images(until_ns, is_last);
@@ -445,7 +451,7 @@ impl World {
             self.leases
                 .check_ends(&mut self.facts, self.now_ns, since_ns, election_ns)?;
         let in_time = all_ended || self.now_ns <= until_ns;
-        let missing = || "leases are left, and the leader changes all the time".to_owned();
+        let missing = || "leases never expired because the leader kept changing".to_owned();
         self.facts.expect("converge.live", in_time, missing)?;
         if !all_ended {
             self.at(self.now_ns + LOOK_NS, Event::Settle);
@@ -489,76 +495,6 @@ impl World {
         let process = self.machines[&member].process.as_ref();
         let is_asked = |open: &OpenRequest| open.client == PROBE;
         process.is_some_and(|process| !process.open.values().any(is_asked))
-    }
-
-    /// What has not settled.
-    fn missing(&self) -> Option<String> {
-        let Stage::Settling {
-            core,
-            answered,
-            leader,
-            lease,
-            is_core,
-            ..
-        } = &self.stage
-        else {
-            return None;
-        };
-        if !self.are_replaced() {
-            return Some("a member is being replaced".to_owned());
-        }
-        if self.has_no_space() {
-            return Some("there is no space".to_owned());
-        }
-        if let Some(member) = self.owes_alarm() {
-            return Some(format!("{member:?} had no space, and raises no alarm"));
-        }
-        if self.awaits_comparison {
-            return Some("no leader has had everything compared".to_owned());
-        }
-        let last = self.ledger.last();
-        for member in core {
-            let Some(process) = &self.machines[member].process else {
-                return Some(format!("{member:?} does not run"));
-            };
-            let (writes, reads) = answered.get(member).copied().unwrap_or_default();
-            if writes == 0 || reads == 0 {
-                return Some(format!(
-                    "{member:?} has answered {writes} writes and {reads} reads"
-                ));
-            }
-            if !self.has_told(*member) {
-                return Some(format!("{member:?} has told its watch of no change"));
-            }
-            let position = self.raft.position(*member);
-            if position.applied != last {
-                return Some(format!(
-                    "{member:?} is at {position:?}, committed are {last}"
-                ));
-            }
-            if let Some((ticket, open)) = process.open.first_key_value() {
-                return Some(format!("{member:?} owes an answer to {ticket:?}: {open:?}"));
-            }
-        }
-        match self.leases.has_ended(*lease) {
-            None => return Some(format!("lease {lease} is not granted")),
-            Some(false) if *is_core => return Some(format!("lease {lease} does not end")),
-            _ => {}
-        }
-        let members = self.members();
-        let missed = (0..).zip(&self.watchers).find_map(|(number, watcher)| {
-            let place = watcher.place(number, &members);
-            let concerns = place.is_none_or(|member| core.contains(&member));
-            watcher.missing(&self.ledger).filter(|_| concerns)
-        });
-        let stable_ns = STABLE_ELECTIONS * self.options.election().as_nanos() as u64;
-        missed.or_else(|| match leader {
-            (None, _) => Some("nobody leads".to_owned()),
-            (Some(_), since_ns) if self.now_ns < since_ns + stable_ns => {
-                Some("the leader changes all the time".to_owned())
-            }
-            _ => None,
-        })
     }
 
     /// The hash at a revision between the compact revision and the present; where nothing is left there, it says nothing

@@ -10,7 +10,7 @@ use quorate_core::types::MemberId;
 
 use super::machine::LogStage;
 use super::{Doing, Event, World};
-use crate::check::{Facts, Violation, durability, snapshot, state};
+use crate::check::{Facts, Violation, durability, show, snapshot, state};
 
 /// What a step of a run was, as far as that tells which code has run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,15 +39,15 @@ pub enum Occasion {
 impl fmt::Display for Occasion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Start => "at a start (replica::open, Found::recover)",
-            Self::Turn => "in a turn (Node::flush, Hub::advance)",
-            Self::Append => "in a write to the log (Replica::append)",
-            Self::Sync => "in a sync of the log (Replica::finish)",
-            Self::FailedSync => "in a sync that the disk refused (Replica::finish)",
-            Self::Image => "while an image was written (checkpoint::Job)",
-            Self::Snapshot => "when a snapshot arrived (checkpoint::Arrival)",
-            Self::Pull => "while a watch was read (Hub::next)",
-            Self::Other => "between the steps of members",
+            Self::Start => "at startup (replica::open, Found::recover)",
+            Self::Turn => "during a Raft step (Node::flush, Hub::advance)",
+            Self::Append => "during a WAL append (Replica::append)",
+            Self::Sync => "during a WAL fsync (Replica::finish)",
+            Self::FailedSync => "during a failed WAL fsync (Replica::finish)",
+            Self::Image => "while writing a checkpoint or backup (checkpoint::Job)",
+            Self::Snapshot => "while receiving a snapshot (checkpoint::Arrival)",
+            Self::Pull => "while delivering watch events (Hub::next)",
+            Self::Other => "outside any member",
         })
     }
 }
@@ -105,7 +105,7 @@ impl World {
         let facts = &mut Facts::new();
         self.raft.check_written(facts, member)?;
         durability::check_platter(facts, member, disk, &self.log_options(), shadow)
-            .map_err(|it| it.means("a power loss would take what was synced"))
+            .map_err(|it| it.means("a power loss now would lose synced data"))
     }
 
     /// The image that a power loss would leave is whole, and not older than the member believes.
@@ -114,7 +114,10 @@ impl World {
         let image = disk.durable_image_of(DATABASE).read_file(DATABASE);
         let loaded = image.clone().map(snapshot::load).transpose();
         let loaded = loaded.map_err(|error| {
-            let detail = format!("no whole image is left on the disk of {member:?}: {error}");
+            let detail = format!(
+                "{} would have no valid checkpoint after a power loss: {error}",
+                show::member(member)
+            );
             Violation::new("durable.platter", detail)
         })?;
         let found = loaded.as_ref().map_or(0, |(it, _)| it.consistent_index.0);
@@ -123,7 +126,9 @@ impl World {
         let has_process = self.machines[&member].process.is_some();
         if found < believed && !(is_durable && has_process) {
             let detail = format!(
-                "an older image would come back with a power loss: {member:?} relies on one at {believed}, durable is {found}"
+                "{} would revert to an older checkpoint after a power loss: it relies on index \
+                 {believed}, but the durable checkpoint is at index {found}",
+                show::member(member)
             );
             return Err(Violation::new("durable.platter", detail));
         }

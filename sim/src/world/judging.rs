@@ -19,7 +19,7 @@ use crate::check::history::{self, Tampered};
 use crate::check::lease::Promise;
 use crate::check::raft::Raft;
 use crate::check::told::{check_attached, check_left, check_told};
-use crate::check::{Violation, configuration, confirmed};
+use crate::check::{Violation, configuration, confirmed, show};
 use crate::load::Work;
 use crate::random::{Purpose, Stream};
 use crate::record;
@@ -94,7 +94,11 @@ impl World {
         let is_wrong = self.denies_to_lead(member, open, error) || self.loses(open, error);
         self.facts.expect("contract.error", !is_wrong, || {
             let call = &open.call;
-            format!("{member:?} refuses {call:?} with {error:?} after {waited:?}, and nothing was in its way")
+            format!(
+                "{} failed a request ({call}) that no fault prevented: {} after {waited:?}",
+                show::member(member),
+                show::error(error)
+            )
         })?;
         let patience = self.options.request_timeout;
         contract::check_error(&mut self.facts, asked, error, waited, patience)
@@ -114,7 +118,9 @@ impl World {
         self.facts
             .expect("contract.patience", waited < patience, || {
                 format!(
-                    "{member:?} answers {:?} after {waited:?}, {patience:?} were left",
+                    "{} served a request ({}) after {waited:?}, but the request timeout is \
+                     {patience:?}",
+                    show::member(member),
                     open.call
                 )
             })
@@ -134,8 +140,11 @@ impl World {
         let in_time = waits <= self.options.request_timeout + self.options.tick;
         self.facts.expect("contract.patience", in_time, || {
             format!(
-                "{member:?} has not answered {:?} after {waits:?}",
-                oldest.call
+                "{} has not responded to a request ({}) after {waits:?}, but the request timeout \
+                 is {:?}",
+                show::member(member),
+                oldest.call,
+                self.options.request_timeout
             )
         })
     }
@@ -178,22 +187,33 @@ impl World {
             Ok(Response::ReadReady | Response::LeaseRenewed { .. }) => {
                 let position = self.raft.position(member);
                 let term = position.term;
+                let request = match result {
+                    Ok(Response::ReadReady) => "a linearizable read",
+                    _ => "a lease renewal",
+                };
                 if position.leads && open.leads_in == Some(term) {
                     let Raft {
                         history,
                         confirmations,
                         ..
                     } = &self.raft;
-                    let confirmed =
-                        confirmations.check(&mut self.facts, history, member, term, open.came_ns);
+                    let confirmed = confirmations.check_request(
+                        &mut self.facts,
+                        history,
+                        member,
+                        request,
+                        term,
+                        open.came_ns,
+                    );
                     confirmed.map_err(|it| match self.ledger.get(position.committed) {
                         Some(last) if last.entry.term < term => {
-                            it.means("a leader answers before its first commit")
+                            it.means("a new leader had not yet committed an entry in its term")
                         }
                         _ => it,
                     })?;
                 }
-                confirmed::check_answer(&mut self.facts, member, term, open.led)
+                let newest = (open.led, self.raft.leader_in(open.led));
+                confirmed::check_term(&mut self.facts, member, request, term, newest)
             }
             _ => Ok(()),
         }
@@ -336,7 +356,12 @@ impl World {
         let process = machine.process.as_mut().expect("a running member");
         let knew = std::mem::replace(&mut process.has_told_peers, true);
         let Some(told) = told else {
-            let detail = || format!("{member:?} begins, and tells of no other member");
+            let detail = || {
+                format!(
+                    "{} started without giving its transport a peer list",
+                    show::member(member)
+                )
+            };
             return self.facts.expect("members.urls", knew, detail);
         };
         let told = told
@@ -375,8 +400,8 @@ impl World {
             let kind = finding.kind.to_string();
             self.trace
                 .event(self.now_ns, &[14, member.0], kind.as_bytes(), || {
-                    let what = format!("finds of {}", name(finding.member));
-                    line(&name(member), what, format_args!("{:?}", finding.kind))
+                    let what = format!("hash check of {}", name(finding.member));
+                    line(&name(member), what, &kind)
                 });
             if finding.kind.is_damage() {
                 self.count("other data found");

@@ -13,8 +13,8 @@ use quorate_core::watch::{Hub, HubConfig};
 use super::links::Links;
 use super::machine::Process;
 use super::{Event, World, name, packing};
-use crate::check::Violation;
 use crate::check::durability::Found;
+use crate::check::{Violation, show};
 use crate::disk::SimDisk;
 use crate::options::Options;
 use crate::random::{Purpose, Stream, mix};
@@ -54,7 +54,10 @@ impl World {
                 return Ok(());
             }
             Err(error) => {
-                let detail = format!("{member:?} cannot start: {error}");
+                let detail = format!(
+                    "{} cannot start from its data directory: {error}",
+                    show::member(member)
+                );
                 return Err(Violation::new("durable.recovered", detail));
             }
         };
@@ -265,7 +268,7 @@ impl World {
     pub(super) fn stop_for_damage(&mut self, member: MemberId, reason: &str) {
         self.trace
             .event(self.now_ns, &[11, member.0], reason.as_bytes(), || {
-                line(&name(member), "refuses its disk", reason)
+                line(&name(member), "exits on corrupt data", reason)
             });
         self.tell_note("refuses its disk", member, 0);
         self.end_process(member, SimDisk::crash);

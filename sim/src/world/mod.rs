@@ -22,6 +22,7 @@ mod inspection;
 mod judging;
 mod life;
 mod links;
+mod liveness;
 mod machine;
 mod packing;
 mod points;
@@ -417,7 +418,7 @@ impl World {
         let Some((at_ns, event)) = self.queue.pop() else {
             return Err(Violation::new(
                 "converge.live",
-                "nothing will ever happen again",
+                "the simulation has no pending events",
             ));
         };
         assert!(at_ns >= self.now_ns, "time does not go back");
@@ -425,7 +426,7 @@ impl World {
         if self.trace.events() > EVENTS_MAX {
             return Err(Violation::new(
                 "converge.live",
-                "the run has too many events",
+                format!("the run did not finish within {EVENTS_MAX} events"),
             ));
         }
         match self.rotting() {
@@ -502,7 +503,8 @@ impl World {
             .fold(0_u64, |sum, byte| sum.wrapping_mul(31) + u64::from(byte));
         self.trace
             .event(self.now_ns, &[digest, member.0, detail], &[], || {
-                line(&name(member), kind, detail)
+                let (what, details) = record::words::note(kind, detail);
+                line(&name(member), what, details)
             });
         self.tell_note(kind, member, detail);
     }
@@ -533,7 +535,7 @@ impl World {
 }
 
 /// A member as people call it, for lines of the trace.
-fn name(member: MemberId) -> String {
+pub(crate) fn name(member: MemberId) -> String {
     /// More than any run has.
     const NUMBERS: u64 = 20;
     static NAMES: OnceLock<BTreeMap<MemberId, String>> = OnceLock::new();

@@ -28,7 +28,7 @@ use quorate_proto::etcdserverpb as pb;
 use super::World;
 use super::backups::streamed;
 use super::workload::probe_key;
-use crate::check::Violation;
+use crate::check::{Violation, show};
 use crate::disk::{DiskFaults, SimDisk};
 use crate::random::{Purpose, Stream};
 
@@ -126,7 +126,21 @@ impl World {
         }
         let is_safe = may_serve.is_none() || check_recovery(survivor.holding(), &evidence).is_err();
         self.facts.expect("recover.apart", is_safe, || {
-            format!("Split brain: recovery is allowed while {may_serve:?} leads: {evidence:?}")
+            let peers = evidence.iter().map(|(id, found)| {
+                let state = match found {
+                    Evidence::Down => "down",
+                    Evidence::Unreachable => "unreachable",
+                    Evidence::Listening => "listening",
+                    _ => "running",
+                };
+                format!("{} {state}", show::member(*id))
+            });
+            let leader = may_serve.map(show::member).unwrap_or_default();
+            format!(
+                "recovery was allowed while {leader} was still leader, which risks split brain; \
+                 the safety check saw {}",
+                show::list(peers)
+            )
         })
     }
 
@@ -146,7 +160,10 @@ impl World {
             Err(OfflineError::NoMember) => Ok(None),
             Err(OfflineError::NotAMember(_)) if self.machines[&member].joins => Ok(None),
             Err(error) => {
-                let detail = format!("what {member:?} holds cannot be read: {error}");
+                let detail = format!(
+                    "recovery cannot read the data directory of {}: {error}",
+                    show::member(member)
+                );
                 Err(Violation::new("recover.kept", detail))
             }
         };
@@ -160,7 +177,13 @@ impl World {
         };
         let index = known.holding().last;
         self.facts.expect("recover.kept", index >= committed, || {
-            format!("{member:?} knew {committed:?} to be committed and is left with {index:?}")
+            format!(
+                "{} knew that index {} was committed, but recovery keeps its log only up to index \
+                 {}",
+                show::member(member),
+                committed.0,
+                index.0
+            )
         })?;
         if index.0 >= self.options.members && index.0 <= self.ledger.last() {
             let job = SharedJob::new(known.image());
@@ -181,7 +204,10 @@ impl World {
         };
         let is_known = self.machines.contains_key(&id) || own.cluster == self.cluster;
         self.facts.expect("recover.apart", !is_known, || {
-            format!("the new cluster is {own:?}, which the old one could take for its own")
+            format!(
+                "the recovered cluster reuses an ID from the old cluster ({})",
+                show_ids(own)
+            )
         })?;
         let revision = survivor.holding().revision;
         let plan = Plan {
@@ -194,22 +220,27 @@ impl World {
         let disk = SimDisk::new(stream, DiskFaults::default());
         let fails = |what: String| Violation::new("recover.works", what);
         let written = survivor.restore(disk.clone(), &plan, &mut Patient);
-        written.map_err(|error| fails(format!("the new data cannot be written: {error}")))?;
+        written.map_err(|error| {
+            fails(format!(
+                "recovery cannot write the new data directory: {error}"
+            ))
+        })?;
         let opened = replica::open(disk, self.log_options());
         let Ok(Opened::Ready(found)) = opened else {
             return Err(fails(
-                "the new data are none that a member starts on".to_owned(),
+                "the recovered data directory cannot be opened".to_owned(),
             ));
         };
         let lease = self.lease_config();
         let (recovered, replica) = found
             .recover(lease)
-            .map_err(|error| fails(format!("the new member does not start: {error}")))?;
+            .map_err(|error| fails(format!("the recovered member fails to start: {error}")))?;
         let is_own = replica.metadata() == own;
         self.facts.expect("recover.apart", is_own, || {
             format!(
-                "the new member is {:?}, expected {own:?}",
-                replica.metadata()
+                "the recovered member has the wrong IDs: {}, expected {}",
+                show_ids(replica.metadata()),
+                show_ids(own)
             )
         })?;
         // Any machine's configuration will do, but for the ids.
@@ -232,7 +263,15 @@ impl World {
             None => false,
         };
         self.facts.expect("recover.works", works, || {
-            format!("a write to the new cluster after {revision:?} has led to {answered:?}")
+            let outcome = match &answered {
+                Some(Ok(next)) => format!(
+                    "returned revision {next}, expected revision {}",
+                    revision.0 + BUMP + 1
+                ),
+                Some(Err(error)) => format!("failed with {}", show::error(error)),
+                None => "did not complete within two minutes".to_owned(),
+            };
+            format!("the first write to the recovered cluster {outcome}")
         })
     }
 }
@@ -289,4 +328,11 @@ fn write_alone(mut node: Node, mut replica: Replica<SimDisk>) -> Option<Result<i
         replica.finish(&mut answers).ok()?;
     }
     None
+}
+
+fn show_ids(ids: Metadata) -> String {
+    format!(
+        "member ID {:x} and cluster ID {:x}",
+        ids.member.0, ids.cluster.0
+    )
 }

@@ -17,8 +17,8 @@ use super::ending::Stage;
 use super::machine::OpenRequest;
 use super::workload::{Call, delete, key, propose};
 use super::{Event, World};
-use crate::check::Violation;
 use crate::check::quota::{self, Room};
+use crate::check::{Violation, show};
 
 /// The client that the operator is.
 pub(super) const OPERATOR: usize = usize::MAX - 1;
@@ -191,7 +191,10 @@ impl World {
         let is_known = self.machines.contains_key(&member);
         let may_be = self.options.quota_room_bytes.is_some() && is_known;
         self.facts.expect("quota.space", may_be, || {
-            format!("{member:?} raises NOSPACE, and there is no quota")
+            format!(
+                "NOSPACE was raised for {}, which has no quota",
+                show::member(member)
+            )
         })?;
         self.owes_alarm.clear();
         self.count("alarm: NOSPACE");

@@ -13,8 +13,8 @@ use super::World;
 use super::clients::Answer;
 use super::machine::OpenRequest;
 use super::workload::Call;
-use crate::check::Violation;
 use crate::check::linearizability::{self, Reading, may_be_old};
+use crate::check::{Violation, show};
 
 /// What was read.
 #[derive(Debug)]
@@ -110,6 +110,7 @@ impl World {
                 compacted,
             };
             linearizability::on_seen(&mut self.facts, property, &self.ledger, &read, floor)
+                .map_err(|it| it.with_context(&format!("served by {}", show::member(member))))
         };
         match call {
             Call::Read(request) | Call::LocalRead(request) => {

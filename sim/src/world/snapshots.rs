@@ -12,7 +12,7 @@ use quorate_core::types::{Index, MemberId};
 use quorate_proto::raftpb::Message;
 
 use super::{Event, World, name};
-use crate::check::{Violation, configuration};
+use crate::check::{Violation, configuration, show};
 use crate::network::Delivery;
 use crate::random::mix;
 use crate::trace::line;
@@ -62,7 +62,7 @@ impl World {
             line(
                 &name(from),
                 what,
-                format_args!("snapshot {index}, {bytes} bytes"),
+                format_args!("snapshot at index {index}, {bytes} bytes"),
             )
         });
         let at_ns = delivery.at_ns;
@@ -88,7 +88,7 @@ impl World {
         let expected = self.raft.history.at(index);
         let found = &snapshot.metadata.conf_state;
         configuration::check(&mut self.facts, from, index, found, expected)
-            .map_err(|it| it.means("a snapshot is sent with other members than those of its index"))
+            .map_err(|it| it.means("a snapshot was sent with the wrong membership"))
     }
 
     pub(super) fn on_snapshot(&mut self, parcel: Parcel) -> Result<(), Violation> {
@@ -167,7 +167,11 @@ impl World {
                     self.count("damaged snapshot refused");
                     return Ok(());
                 }
-                let detail = format!("{from:?} sent a snapshot that cannot be read: {error}");
+                let detail = format!(
+                    "{} sent a snapshot that {} cannot read: {error}",
+                    show::member(from),
+                    show::member(to)
+                );
                 Err(Violation::new("contract.output", detail))
             }
         }

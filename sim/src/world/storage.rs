@@ -12,7 +12,7 @@ use quorate_core::wal::{self, SegmentOrder, WalError};
 
 use super::machine::{LogStage, Process};
 use super::{Doing, World};
-use crate::check::{Violation, durability, purging};
+use crate::check::{Violation, durability, purging, show};
 
 impl World {
     pub(super) fn log_options(&self) -> wal::Options {
@@ -152,7 +152,11 @@ impl World {
         if let Some(order) = self.process(member).replica.needs_segment() {
             let is_made = std::mem::replace(&mut self.process(member).makes_segment, true);
             self.facts.expect("contract.output", !is_made, || {
-                format!("{member:?} asks for a segment while one is made")
+                format!(
+                    "{} requested a new WAL segment while the previous one was still being \
+                     preallocated",
+                    show::member(member)
+                )
             })?;
             let done_ns = self.disk_done_ns(member, sync_ns * 4, 0);
             self.in_process(done_ns, member, Doing::Segment(order));
@@ -231,7 +235,10 @@ impl World {
         match error {
             // No fault of a disk takes a name away that was there.
             WalError::Disk(error) if error.kind == DiskErrorKind::NotFound => {
-                let detail = format!("{member:?} misses a file of its own: {error}");
+                let detail = format!(
+                    "{} cannot find one of its own files: {error}",
+                    show::member(member)
+                );
                 Err(Violation::new("contract.output", detail))
             }
             WalError::Disk(_) => self.stop_for_disk(member),
@@ -242,7 +249,10 @@ impl World {
             }
             error => Err(Violation::new(
                 "durable.recovered",
-                format!("{member:?}: {error}"),
+                format!(
+                    "{} hit a WAL error on an undamaged disk: {error}",
+                    show::member(member)
+                ),
             )),
         }
     }

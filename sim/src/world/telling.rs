@@ -108,7 +108,7 @@ impl World {
         }
         let is_down = self.machines[&to].process.is_none();
         let lost = self.loss_since(before);
-        let lost = lost.or_else(|| is_down.then_some("nobody was there"));
+        let lost = lost.or_else(|| is_down.then_some("the receiver is down"));
         let event = self.happening(Place::Member(to), What::Hears(0));
         record::add(|record| record.arrive((from, to, number), event, lost));
     }
@@ -116,15 +116,15 @@ impl World {
     fn loss_since(&self, before: NetworkCounts) -> Option<&'static str> {
         let now = self.network.counts();
         let reasons = [
-            (before.lost, now.lost, "lost on the way"),
+            (before.lost, now.lost, "dropped by the network"),
             (
                 before.lost_on_bad_link,
                 now.lost_on_bad_link,
-                "lost on a bad link",
+                "dropped by a lossy link",
             ),
-            (before.cut, now.cut, "the link is cut"),
-            (before.refused, now.refused, "the lane was full"),
-            (before.reset, now.reset, "the connection broke"),
+            (before.cut, now.cut, "dropped by a partition"),
+            (before.refused, now.refused, "the send queue is full"),
+            (before.reset, now.reset, "the connection was reset"),
         ];
         let grown = reasons.into_iter().find(|(before, now, _)| now > before);
         grown.map(|(.., reason)| reason)
@@ -265,7 +265,7 @@ impl World {
         }
         let said = match result {
             Ok(response) => words::response(response),
-            Err(error) => format!("refused: {error}"),
+            Err(error) => format!("error: {error}"),
         };
         record::add(|record| {
             if let Some(place) = record.by_ticket(ticket) {

@@ -13,7 +13,7 @@ use super::machine::Promotion;
 use super::{Doing, Event, World, name, packing};
 use crate::check::members::Members;
 use crate::check::raft::Position;
-use crate::check::{Violation, purging, state};
+use crate::check::{Violation, purging, show, state};
 use crate::network::Delivery;
 use crate::random::mix;
 use crate::trace::line;
@@ -177,9 +177,9 @@ impl World {
             outputs as u64,
         ];
         self.trace.event(self.now_ns, &words, &[], || {
-            let role = if leads { " leads" } else { "" };
-            let state = format!("term {term} committed {committed} applied {applied}{role}");
-            line(&name(member), "turn", state)
+            let role = if leads { " (leader)" } else { "" };
+            let state = format!("term {term} commit {committed} applied {applied}{role}");
+            line(&name(member), "step", state)
         });
         self.tell_turn(member, before, position);
         Ok(())
@@ -235,7 +235,7 @@ impl World {
                 // No request of a run makes a member stop.
                 return Err(Violation::new(
                     "contract.output",
-                    format!("{member:?} stops: {reason}"),
+                    format!("{} stopped unexpectedly: {reason}", show::member(member)),
                 ));
             }
         }
@@ -255,9 +255,14 @@ impl World {
             .map_or(&[][..], |delivery| &delivery.bytes);
         self.trace.event(self.now_ns, &words, bytes, || {
             let kind = message.kind().map(|kind| kind.as_str_name());
-            let refusal = if message.reject { " refusal" } else { "" };
+            let rejected = if message.reject { " rejected" } else { "" };
+            let fate = match count {
+                0 => " (dropped)",
+                1 => "",
+                _ => " (duplicated)",
+            };
             let content = format!(
-                "{} term {} index {} commit {} entries {}{refusal} x{count}",
+                "{} term {} index {} commit {} entries {}{rejected}{fate}",
                 kind.unwrap_or("?"),
                 message.term,
                 message.index,
@@ -283,7 +288,7 @@ impl World {
             &[3, from.0, to.0, delivery.number],
             &[],
             || {
-                let what = format!("hears from {}", name(from));
+                let what = format!("receives from {}", name(from));
                 line(&name(to), what, format_args!("message {}", delivery.number))
             },
         );
@@ -381,7 +386,7 @@ impl World {
             {
                 let words = [7, member.0, u64::from(hash.hash)];
                 self.trace.event(self.now_ns, &words, &[], || {
-                    line(&name(member), "hashes", format_args!("{hash:?}"))
+                    line(&name(member), "computes HashKV", show::hash(hash))
                 });
             }
         }

@@ -15,9 +15,10 @@ use super::workload::{key, probe_key};
 use super::{Doing, Event, World, name};
 use crate::check::ledger::Ledger;
 use crate::check::watch::{self, Follow, Heard};
-use crate::check::{Facts, Violation};
+use crate::check::{Facts, Violation, show};
 use crate::load::{Group, Target, WatchStart, WatchWork, Work};
 use crate::random::{Purpose, Stream, mix};
+use crate::record::words;
 use crate::trace::line;
 
 /// Responses that a watcher takes before it lets the member do something else.
@@ -181,7 +182,10 @@ impl Watcher {
             .filter(|(id, _)| is_for_all || *id == response.watch_id)
             .collect();
         facts.expect("watch.delivery", !named.is_empty(), || {
-            format!("no watch of this stream has the id of {response:?}")
+            format!(
+                "a response has watch ID {}, but its stream has no such watch",
+                response.watch_id
+            )
         })?;
         let mut heard = Heard::Going;
         for (_, follow) in &mut named {
@@ -208,16 +212,28 @@ impl Watcher {
     /// What it has not heard although it is committed.
     pub(super) fn missing(&self, ledger: &Ledger) -> Option<String> {
         if self.at.is_none() {
-            return Some(format!("{:?} are not connected", self.follows));
+            return Some(format!(
+                "a watcher is not connected to any member {}",
+                show::list(&self.follows)
+            ));
         }
         if self.awaits_progress {
-            return Some(format!("{:?} hear of no progress", self.follows));
+            return Some(format!(
+                "a watcher has received no progress notification {}",
+                show::list(&self.follows)
+            ));
         }
         self.follows.iter().find_map(|follow| {
             let missed = follow.outstanding(ledger).next()?;
-            Some(format!("{follow:?} has not heard of {:?}", missed.kv))
+            Some(format!(
+                "a watch is still waiting for an event: {follow} has not received {missed}"
+            ))
         })
     }
+}
+
+fn watcher_on(number: usize, member: MemberId) -> String {
+    format!("watcher {number} on {}", show::member(member))
 }
 
 /// Some keys, and how they are followed.
@@ -371,7 +387,9 @@ impl World {
             let Watcher { follows, asked, .. } = &self.watchers[*number];
             for (id, (follow, asked)) in (1..).zip(follows.iter().zip(asked)) {
                 if let Some(cursor) = process.hub.cursor(*stream, id) {
-                    follow.check_cursor(&mut Facts::new(), &self.ledger, *asked, cursor)?;
+                    follow
+                        .check_cursor(&mut Facts::new(), &self.ledger, *asked, cursor)
+                        .map_err(|it| it.with_context(&watcher_on(*number, member)))?;
                 }
             }
         }
@@ -414,8 +432,12 @@ impl World {
                 .event(self.now_ns, &words, &response.encode_to_vec(), || {
                     line(
                         &name(member),
-                        format_args!("tells watcher {number}"),
-                        format_args!("{response:?}"),
+                        format_args!("notifies watcher {number}"),
+                        format_args!(
+                            "watch {}: {}",
+                            response.watch_id,
+                            words::watch(&response).text
+                        ),
                     )
                 });
             self.tell_watcher(number, &response);
@@ -425,7 +447,8 @@ impl World {
                 continue; // What it heard may come from altered data.
             }
             let bytes_max = self.options.load.watch_response_bytes_max;
-            let heard = watcher.hear(&mut self.facts, &self.ledger, &response, bytes_max)?;
+            let heard = watcher.hear(&mut self.facts, &self.ledger, &response, bytes_max);
+            let heard = heard.map_err(|it| it.with_context(&watcher_on(number, member)))?;
             self.tell_watch(number);
             match heard {
                 Heard::Going => {}
@@ -434,7 +457,11 @@ impl World {
                     self.reconnect(member, stream, number);
                 }
                 Heard::Cancelled => {
-                    let detail = format!("watcher {number} is cancelled: {response:?}");
+                    let detail = format!(
+                        "{} unexpectedly canceled a watch of watcher {number}, with the reason {}",
+                        show::member(member),
+                        show::quoted(response.cancel_reason.as_bytes())
+                    );
                     return Err(Violation::new("watch.delivery", detail));
                 }
             }

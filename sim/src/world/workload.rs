@@ -11,6 +11,7 @@ use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetU
 use quorate_proto::etcdserverpb::request_op::Request;
 
 use super::clients::Client;
+use crate::check::show;
 use crate::load::Work;
 use crate::record::words::{self, Told};
 
@@ -67,25 +68,37 @@ impl Call {
             Self::LocalRead(range) => {
                 let told = words::range(range);
                 return Told {
-                    text: format!("{}, from this member alone", told.text),
+                    text: format!("{} (serializable)", told.text),
                     ..told
                 };
             }
             Self::ReadTxn(txn) => return words::txn(txn),
             Self::Renew(lease) => format!("renew lease {lease}"),
-            Self::TimeToLive(lease) => format!("what is left of lease {lease}"),
-            Self::Leases => "list the leases".to_owned(),
+            Self::TimeToLive(lease) => format!("get the TTL of lease {lease}"),
+            Self::Leases => "list leases".to_owned(),
             Self::Permit(lease, writes) => {
-                let what = if *writes { "renew" } else { "see" };
+                let what = if *writes { "renew" } else { "inspect" };
                 format!(
-                    "may it {what} {}",
+                    "check permission to {what} {}",
                     lease.map_or("all leases".to_owned(), |it| format!("lease {it}"))
                 )
             }
             Self::Checkpoint => "write a checkpoint".to_owned(),
-            Self::Backup => "make a backup".to_owned(),
-            Self::Transfer => "hand leadership over".to_owned(),
-            Self::Change(change) => format!("{change:?}"),
+            Self::Backup => "take a backup".to_owned(),
+            Self::Transfer => "transfer leadership".to_owned(),
+            Self::Change(change) => match change {
+                MembersChange::Add(new) if new.is_learner => {
+                    format!("add learner {}", show::member(new.id))
+                }
+                MembersChange::Add(new) => format!("add voter {}", show::member(new.id)),
+                MembersChange::Promote(id) => format!("promote learner {}", show::member(*id)),
+                MembersChange::Remove(id) => format!("remove {}", show::member(*id)),
+                MembersChange::UpdateUrls { member, peer_urls } => format!(
+                    "set the peer URLs of {} to {}",
+                    show::member(*member),
+                    show::list(peer_urls)
+                ),
+            },
         };
         Told {
             text,
@@ -94,35 +107,9 @@ impl Call {
     }
 }
 
-/// Without what is not set.
 impl fmt::Display for Call {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self::Propose(request) = self else {
-            return write!(f, "{self:?}");
-        };
-        let request = &**request;
-        let pb::InternalRaftRequest {
-            put,
-            delete_range,
-            txn,
-            compaction,
-            ..
-        } = request;
-        let parts: [Option<&dyn fmt::Debug>; 6] = [
-            put.as_ref().map(|it| it as _),
-            delete_range.as_ref().map(|it| it as _),
-            txn.as_ref().map(|it| it as _),
-            compaction.as_ref().map(|it| it as _),
-            request.lease_grant.as_ref().map(|it| it as _),
-            request.lease_revoke.as_ref().map(|it| it as _),
-        ];
-        if parts.iter().all(Option::is_none) {
-            return write!(f, "{request:?}");
-        }
-        parts
-            .iter()
-            .flatten()
-            .try_for_each(|part| write!(f, "{part:?}"))
+        f.write_str(&self.tell().text)
     }
 }
 

@@ -220,7 +220,7 @@ impl World {
                 });
                 let Some(rotten) = rotten else { return false };
                 self.trace.event(self.now_ns, &[10], rotten.as_bytes(), || {
-                    line(&super::name(member), "has rot", &rotten)
+                    line(&super::name(member), "suffers bit rot in", &rotten)
                 });
                 self.rot_borrowed(number, member, &rotten);
             }
