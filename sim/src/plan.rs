@@ -10,6 +10,7 @@ use std::fmt;
 
 pub use kinds::{ALTERED, KINDS, LOST_QUORUM, is_drill};
 
+use crate::cause::fault_label;
 use crate::random::Stream;
 use kinds::{Lot, Share};
 
@@ -382,7 +383,7 @@ impl fmt::Display for Trigger {
                 at_most_ns,
             } => {
                 let at_most = *at_most_ns as f64 / 1e9;
-                write!(f, "when {} (at most {at_most:.3} s)", predicate.text)
+                write!(f, "when {} (within {at_most:.3} s)", predicate.text)
             }
         }
     }
@@ -397,11 +398,69 @@ impl fmt::Display for Fault {
             from,
             until,
         } = self;
-        write!(f, "{name:<20} {kind:?} at {target:?}, from {from}")?;
-        if kind.is_momentary() {
-            return Ok(());
+        write!(f, "{name:<20} {}", fault_label(kind.name()))?;
+        if let Some(parameters) = parameters(kind) {
+            write!(f, " ({parameters})")?;
         }
-        write!(f, ", for {until}")
+        match target {
+            _ if kind.row().hits_all => Ok(()),
+            Target::Any => f.write_str(" on a random member"),
+            Target::Leader => f.write_str(" on the leader"),
+            Target::Follower => f.write_str(" on a follower"),
+            Target::Member(number) => write!(f, " on m{number}"),
+            Target::SameAs(other) => write!(f, " on the target of fault {other}"),
+            Target::NotSameAs(other) => write!(f, " on any member but the target of fault {other}"),
+        }?;
+        match from {
+            Trigger::At(_) => write!(f, ", starts at {from}"),
+            Trigger::When { .. } => write!(f, ", starts {from}"),
+        }?;
+        match until {
+            _ if kind.is_momentary() => Ok(()),
+            Trigger::At(_) => write!(f, ", lasts {until}"),
+            Trigger::When { .. } => write!(f, ", ends {until}"),
+        }
+    }
+}
+
+/// Describes the parameters of a fault, if its kind has any.
+fn parameters(kind: &Kind) -> Option<String> {
+    Some(match kind {
+        Kind::Fuse(operations) => format!("after {operations} more disk operations"),
+        Kind::FullDisk(bytes) => format!("{bytes} bytes free"),
+        Kind::SlowDisk(times) | Kind::SlowLinks(times) => format!("{times} times slower"),
+        Kind::Rot(RotPlace::Anywhere) => "any file".to_owned(),
+        Kind::Rot(RotPlace::Log) => "WAL".to_owned(),
+        Kind::Rot(RotPlace::Image) => "checkpoint".to_owned(),
+        Kind::Alter(Alteration::Value) => "wrong value".to_owned(),
+        Kind::Alter(Alteration::Revision) => "wrong revision".to_owned(),
+        Kind::Alter(Alteration::Missing) => "missing key".to_owned(),
+        Kind::Alter(Alteration::Extra) => "extra key".to_owned(),
+        Kind::Partition(shape, way) => partition(*shape, *way),
+        Kind::Flap(shape, way, period_ns) => {
+            let period_ms = period_ns / MILLISECOND;
+            format!("{}, toggles every {period_ms} ms", partition(*shape, *way))
+        }
+        Kind::LossyLinks(ppm) => format!("{:.1}%", f64::from(*ppm) / 1e4),
+        Kind::NarrowLinks(bytes) => format!("{bytes} bytes/s"),
+        Kind::ClockRate(ppm) => format!("rate {}", *ppm as f64 / 1e6),
+        Kind::WallJump(ms) => format!("{ms:+} ms"),
+        _ => return None,
+    })
+}
+
+fn partition(shape: Shape, way: Way) -> String {
+    let shape = match shape {
+        Shape::Isolate => "one member isolated".to_owned(),
+        Shape::Split(size) => format!("a group of {size} isolated"),
+        Shape::Halves => "two halves".to_owned(),
+        Shape::Bridge => "two halves with a bridge member".to_owned(),
+        Shape::Shatter => "all members isolated".to_owned(),
+    };
+    match way {
+        Way::Both => shape,
+        Way::Out => format!("{shape}, outbound only"),
+        Way::In => format!("{shape}, inbound only"),
     }
 }
 
@@ -416,6 +475,24 @@ mod tests {
         for name in KINDS {
             assert_eq!(draw_kind(stream, name, 3, SECOND).name(), *name);
         }
+    }
+
+    #[test]
+    fn a_fault_is_described_with_its_parameters_target_and_times() {
+        let fault = Fault {
+            name: "cut".to_owned(),
+            kind: Kind::Partition(Shape::Isolate, Way::Out),
+            target: Target::Leader,
+            from: Trigger::At(2 * SECOND),
+            until: Trigger::At(SECOND / 2),
+        };
+        let text = fault.to_string();
+        let expected =
+            "(one member isolated, outbound only) on the leader, starts at 2.000 s, lasts 0.500 s";
+        assert!(
+            text.starts_with("cut ") && text.ends_with(expected),
+            "{text}"
+        );
     }
 
     #[test]

@@ -80,11 +80,9 @@ impl Unit {
         match self {
             Self::Count(first, last) => format!("a whole number from {first} to {last}"),
             Self::Duration(0) => "a duration such as \"250ms\" or \"5s\"".to_owned(),
-            Self::Duration(_) => {
-                "a duration such as \"250ms\" or \"5s\", which is not zero".to_owned()
-            }
+            Self::Duration(_) => "a nonzero duration such as \"250ms\" or \"5s\"".to_owned(),
             Self::SignedDuration => {
-                "a duration such as \"1h\", or back in time such as \"-30s\"".to_owned()
+                "a positive or negative duration such as \"1h\" or \"-30s\"".to_owned()
             }
             Self::Seconds(first, last) => {
                 format!("whole seconds from \"{first}s\" to \"{last}s\"")
@@ -92,8 +90,8 @@ impl Unit {
             Self::Bytes(first, last) => {
                 format!("a size from {first} to {last} bytes such as 4096, \"16KiB\" or \"1MB\"")
             }
-            Self::Share => "a share from 0 to 1 such as 0.05".to_owned(),
-            Self::Deviation => "a share from 0 to 0.2 such as 0.01".to_owned(),
+            Self::Share => "a fraction from 0 to 1 such as 0.05".to_owned(),
+            Self::Deviation => "a fraction from 0 to 0.2 such as 0.01".to_owned(),
             Self::Rate => "a rate from 0.5 to 2 such as 1.05".to_owned(),
         }
     }

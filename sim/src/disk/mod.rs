@@ -318,7 +318,7 @@ impl SimDisk {
     fn check_alive(&self, operation: &'static str, path: &str) -> Result<(), DiskError> {
         let platter = self.platter.borrow();
         if platter.dark || platter.process != self.process {
-            let message = "the machine is off";
+            let message = "the machine is powered off";
             return Err(Self::error(operation, path, DiskErrorKind::Failed, message));
         }
         Ok(())
@@ -345,7 +345,7 @@ impl SimDisk {
     }
 
     fn cut(operation: &'static str, path: &str) -> DiskError {
-        Self::error(operation, path, DiskErrorKind::Failed, "the power went")
+        Self::error(operation, path, DiskErrorKind::Failed, "power was lost")
     }
 
     fn check_room(&self, operation: &'static str, path: &str, more: u64) -> Result<(), DiskError> {

@@ -145,20 +145,24 @@ impl Compiled {
                 &wanted.failure
             };
             if chosen.len() != answer.results.len() {
-                return Err(malformed("it has as many results as it has no steps"));
+                return Err(malformed(
+                    "the number of results differs from the number of steps",
+                ));
             }
             if answer.ended_ns < asked.began_ns {
-                return Err(malformed("it ends before it begins"));
+                return Err(malformed("its end time is before its start time"));
             }
             if !answer.succeeded && wanted.compares.is_empty() {
-                return Err(malformed("it has no conditions that could fail"));
+                return Err(malformed(
+                    "the transaction is marked as failed but has no comparisons",
+                ));
             }
             let results = chosen
                 .iter()
                 .zip(&answer.results)
                 .map(|(action, found)| names.result(action, found));
             let results: Option<Vec<_>> = results.collect();
-            let results = results.ok_or_else(|| malformed("a result does not fit its step"))?;
+            let results = results.ok_or_else(|| malformed("a result does not match its step"))?;
             let writes = results.iter().any(|result| match result {
                 Result::Put => true,
                 Result::Got(_) => false,
@@ -206,7 +210,8 @@ impl Compiled {
             let before = earlier.revision;
             if it.revision < before || (it.writes && it.revision == before) {
                 let reason = format!(
-                    "it is at revision {}, and revision {before} had been answered before it began",
+                    "it returned revision {}, but an operation that finished before it started \
+                     had already returned revision {before}",
                     it.revision
                 );
                 return Err(Fault::Violation {
@@ -288,7 +293,7 @@ fn taken(known: &[Known]) -> std::result::Result<BTreeSet<i64>, Fault> {
             return Err(Fault::Violation {
                 operation: it.wanted.operation,
                 other: Some(other.wanted.operation),
-                reason: format!("both have written at revision {}", it.revision),
+                reason: format!("both operations wrote at revision {}", it.revision),
             });
         }
         taken.insert(it.revision);

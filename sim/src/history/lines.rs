@@ -155,8 +155,8 @@ impl<'a> Fields<'a> {
     ) -> Result<T, String> {
         let what = self.what;
         let value = self.take(name);
-        let value = value.ok_or_else(|| format!("{what} has no {name:?}"))?;
-        read(value).ok_or_else(|| format!("{name:?} of {what} must be {kind}"))
+        let value = value.ok_or_else(|| format!("{what} is missing the field {name:?}"))?;
+        read(value).ok_or_else(|| format!("the field {name:?} in {what} must be {kind}"))
     }
 
     fn text(&mut self, name: &'a str) -> Result<String, String> {
@@ -213,7 +213,9 @@ fn operation(mut fields: Fields<'_>) -> Result<Operation, String> {
             let results = fields.list("results")?;
             if results.len() != chosen.len() {
                 let (results, steps) = (results.len(), chosen.len());
-                return Err(format!("there are {results} results of {steps} steps"));
+                return Err(format!(
+                    "expected one result per step ({steps}), found {results}"
+                ));
             }
             let results = chosen.iter().zip(results).map(|(step, result)| {
                 let mut result = Fields::of(result, "a result")?;
@@ -248,7 +250,7 @@ fn found(step: &Step, fields: &mut Fields<'_>) -> Result<Found, String> {
         Step::Delete(_) => Found::Deleted(fields.number("deleted")?),
         Step::Get(_) => {
             let kvs = fields.list("kvs")?.iter().map(|kv| {
-                let mut kv = Fields::of(kv, "one of \"kvs\"")?;
+                let mut kv = Fields::of(kv, "an item of \"kvs\"")?;
                 let read = KeyValue {
                     key: kv.text("key")?,
                     value: kv.text("value")?,
@@ -265,7 +267,7 @@ fn found(step: &Step, fields: &mut Fields<'_>) -> Result<Found, String> {
 fn transaction(txn: &Value) -> Result<Operation, String> {
     let mut txn = Fields::of(txn, "\"txn\"")?;
     let compares = txn.list("compare")?.iter().map(|compare| {
-        let mut compare = Fields::of(compare, "one of \"compare\"")?;
+        let mut compare = Fields::of(compare, "an item of \"compare\"")?;
         let key = compare.text("key")?;
         let is = if compare.object.contains_key("value") {
             Is::Value(compare.text("value")?)
@@ -305,7 +307,7 @@ fn step(fields: &mut Fields<'_>) -> Result<Option<Step>, String> {
             continue;
         };
         if found.is_some() {
-            return Err("there must be one of put, get and delete".to_owned());
+            return Err("only one of put, get and delete is allowed".to_owned());
         }
         let mut fields = Fields::of(value, "the step")?;
         let key = fields.text("key")?;

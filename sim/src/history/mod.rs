@@ -185,7 +185,10 @@ impl std::fmt::Display for Fault {
                 operation,
                 other: Some(other),
                 reason,
-            } => write!(f, "operation {operation} after {other}: {reason}"),
+            } => write!(
+                f,
+                "operation {operation} conflicts with operation {other}: {reason}"
+            ),
             Self::Violation {
                 operation, reason, ..
             }
@@ -193,7 +196,7 @@ impl std::fmt::Display for Fault {
             Self::GaveUp { operation } => {
                 write!(
                     f,
-                    "the search is too long; it has come to operation {operation}"
+                    "the search reached its limit at operation {operation}, without a verdict"
                 )
             }
         }

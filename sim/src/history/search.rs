@@ -467,11 +467,11 @@ impl<'a> Group<'a> {
             |(key, condition): &(u32, Condition)| state.keys[self.place(*key)].holds(*condition);
         let compares = &known.wanted.compares;
         if compares.iter().all(holds) != known.succeeded {
-            let not = if known.succeeded { "" } else { "not " };
+            let outcome = if known.succeeded { "passed" } else { "failed" };
             let keys = compares.iter().map(|(key, _)| self.show(state, *key));
             let keys: Vec<_> = keys.collect();
             return Err(Mismatch(format!(
-                "its conditions did {not}hold, but {}",
+                "its comparisons {outcome}, but {}",
                 keys.join(", ")
             )));
         }
@@ -490,7 +490,7 @@ impl<'a> Group<'a> {
                     if deleted.len() as i64 != *count {
                         let there = deleted.len();
                         return Err(Mismatch(format!(
-                            "it deleted {count} keys, there were {there}"
+                            "it reported {count} deleted keys, but {there} existed"
                         )));
                     }
                     own.extend(deleted.into_iter().map(|key| (key, ABSENT)));
@@ -527,7 +527,7 @@ impl<'a> Group<'a> {
             if is != seen {
                 let seen = self.show_value(seen.0, seen.1);
                 return Err(Mismatch(format!(
-                    "it saw {:?} {seen}, but {}",
+                    "it read key {:?} as {seen}, but {}",
                     self.compiled.keys[key as usize],
                     self.show(state, key)
                 )));
@@ -575,12 +575,12 @@ impl<'a> Group<'a> {
     fn show(&self, state: &State, key: u32) -> String {
         let it = &state.keys[self.place(key)];
         let is = self.show_value(it.value, it.mod_revision);
-        format!("{:?} was {is}", self.compiled.keys[key as usize])
+        format!("key {:?} was {is}", self.compiled.keys[key as usize])
     }
 
     fn show_value(&self, value: u32, revision: i64) -> String {
         match self.compiled.values.get(value as usize) {
-            Some(value) => format!("{value:?} of revision {revision}"),
+            Some(value) => format!("{value:?} (mod revision {revision})"),
             None => "absent".to_owned(),
         }
     }

@@ -118,7 +118,7 @@ fn a_lost_write_is_seen() {
     ];
     let (operation, reason) = violation(&lost);
     assert_eq!(operation, 3);
-    assert!(reason.contains("\"b\" of revision 3"), "{reason}");
+    assert!(reason.contains("\"b\" (mod revision 3)"), "{reason}");
     let gone = [put(0, "k", "a", 2), get(10, "k", nothing(), 2)];
     assert_eq!(violation(&gone).0, 1);
 }
@@ -348,7 +348,7 @@ fn lines_that_make_no_sense_are_named() {
         (r#"{"began_ns": 1}"#, "one of put, get, delete and txn"),
         (
             r#"{"put": {"key": "k", "value": "v"}}"#,
-            "has no \"began_ns\"",
+            "is missing the field \"began_ns\"",
         ),
         (
             r#"{"began_ns": -1, "get": {"key": "k"}}"#,
@@ -360,7 +360,7 @@ fn lines_that_make_no_sense_are_named() {
         ),
         (
             r#"{"began_ns": 1, "get": {"key": "k"}, "ended_ns": 2, "revision": 2}"#,
-            "has no \"kvs\"",
+            "is missing the field \"kvs\"",
         ),
         (
             r#"{"began_ns": 1, "get": {"key": "k"}, "put": {"key": "k", "value": "v"}}"#,

@@ -18,7 +18,7 @@ pub use truth::Explained;
 /// The bug that a user names.
 pub fn parse(name: &str) -> Result<Bug, String> {
     let found = museum::find(name).map(|exhibit| exhibit.bug);
-    found.ok_or_else(|| "expected a bug from B01 to B40, or its name".to_owned())
+    found.ok_or_else(|| "expected a bug ID from B01 to B40, or a bug name".to_owned())
 }
 
 /// What a command line needs to plant the present bug again, with a blank before it.
