@@ -19,7 +19,7 @@ fresh=$(mktemp -d)
 trap 'rm -rf "$fresh"' EXIT
 npx esbuild src/main.ts --log-level=warning --bundle --format=iife --target=es2022 --charset=utf8 --outfile="$fresh/page.js"
 diff "$fresh/page.js" page.js || {
-    echo "page.js is not what src compiles to: run 'npm run build' in sim/src/page/web" >&2
+    echo "page.js is out of date: run 'npm run build' in sim/src/page/web" >&2
     exit 1
 }
 timeout 300 node --test build/

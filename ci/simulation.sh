@@ -1,12 +1,13 @@
 #!/usr/bin/env bash
-# Simulation for any CI: passes its arguments to `quorate-sim run` and ends as that does. OUT (simulation) then holds
+# Runs the simulator in any CI system. Passes its arguments to `quorate-sim run` and exits with the same status.
+# Results go to the directory OUT (default: simulation), which is added to if it exists:
 #
-#   results.jsonl    a line for each seed, scenario and cause
-#   summary.md       what broke, in three sentences a cause; on GitHub it becomes the job's summary as well
-#   NAME-SEED/       for each cause the smallest scenario that fails so, with a test, report.txt, page.html, trace.txt, and
-#                    origin.json with commit, seeds and the command that shows it
+#   results.jsonl    one line per seed, scenario and cause
+#   summary.md       the five-line report of each cause; on GitHub also the job summary
+#   NAME-SEED/       per cause: the minimized scenario, a regression test, report.txt, page.html, trace.txt, and
+#                    origin.json with the commit, the seeds and the reproduce command
 #
-# SIM names the program (target/release/quorate-sim). Needs jq. A folder that is there already is added to.
+# SIM is the simulator binary (default: target/release/quorate-sim). Requires jq.
 set -euo pipefail
 sim=${SIM:-target/release/quorate-sim}
 out=${OUT:-simulation}
@@ -22,9 +23,8 @@ commit=$(git rev-parse HEAD 2>/dev/null || echo unknown)
 jq -c 'select(.cause)' "$new" | while read -r cause; do
     folder=$(dirname "$(jq -r .smallest <<<"$cause")")
     jq --arg commit "$commit" '{commit: $commit, failures, repro}' <<<"$cause" >"$folder/origin.json"
-    # What comes after the program in the command that shows it.
-    read -ra again < <(jq -r '.repro | sub("^.* -- "; "")' <<<"$cause")
-    "$sim" "${again[@]}" >"$folder/trace.txt" || true
+    # Rerun with the arguments of the reproduce command; xargs undoes their shell quoting.
+    jq -r '.repro | sub("^.*? -- "; "")' <<<"$cause" | xargs "$sim" >"$folder/trace.txt" || true
 done
 
 summary=$(dirname "$0")/summary.sh

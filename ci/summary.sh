@@ -1,34 +1,37 @@
 #!/usr/bin/env bash
-# Says in Markdown what `quorate-sim run --json` came to: for each cause what broke, in three sentences, and the one
-# command that shows it; then the other failures, and a table of what was run. Needs jq.
+# Summarizes the output of `quorate-sim run --json` in Markdown: the five-line report of each cause, the required cases
+# that were never tested, and a table of what ran. Requires jq.
 #
 # Usage: ci/summary.sh RESULTS
 set -euo pipefail
 results=$1
 
 echo "## Simulation"
-jq -c 'select(.cause)' "$results" | while read -r cause; do
-    echo
-    jq -r '"### \(.cause), seeds \([.failures[].seed | tostring] | join(", "))\n"' <<<"$cause" | cut -c1-200
-    report=$(dirname "$(jq -r .smallest <<<"$cause")")/report.txt
-    if [ -f "$report" ]; then
-        # Which property broke, where the run went wrong, and which faults that needs.
-        head -n 3 "$report"
-        echo
-    fi
-    jq -r '"```\n\(.repro)\n```"' <<<"$cause"
-done
-# Seeds whose cause is known need no more words.
-jq -rs '[.[] | select(.cause) | .failures[] | [.scenario, .seed]] as $known | .[] |
-    select(.verdict == "fail" and (.summary | not) and ([[.scenario, .seed]] | inside($known) | not)) |
-    "\n### \(.scenario // "random"), seed \(.seed): \(.checker)\n\n```\n\(.message | gsub("```"; "` ` `"))\n\(.repro)\n```"' "$results" |
-    head -c 100000
-jq -r 'select(.summary) | (.scenario // "random") as $name | .unmet[] | "\n### \($name)\n\n\(.)"' "$results"
+jq -rs '
+    def name: (if .scenario then "\(.scenario) seed " else "" end) + "\(.seed)";
+    def report($seeds):
+        "\n```\n\(.headline // "\(.message // .cause)\n\(.repro)" | gsub("```"; "` ` `"))\n```\n\nFailing seeds: "
+        + ($seeds[:20] | map(name) | join(", "))
+        + (if ($seeds | length) > 20 then " and \(($seeds | length) - 20) more" else "" end);
+
+    map(select(.cause)) as $causes
+    | ([$causes[].failures[] | {key: name, value: true}] | from_entries) as $analyzed
+    | ($causes[] | report(.failures)),
+      # Failures that were not analyzed get one report per property.
+      (map(select(.verdict == "fail" and (.summary | not) and ($analyzed[name] | not)))
+       | group_by(.checker)[] | . as $seeds | (map(select(.headline)) + .)[0] | report($seeds))
+' "$results"
+jq -r 'select(.summary) | (.scenario // "random") as $name | .unmet[] | "\nNot covered in `\($name)`: \(.)"' "$results"
 echo
-echo "| Scenario | Seeds | Failed | Not met | Simulated | Faults | Facts |"
+echo "<details><summary>Results per scenario</summary>"
+echo
+echo "| Scenario | Seeds | Failed | Not covered | Simulated time | Faults injected | Checks |"
 echo "|---|---:|---:|---:|---:|---:|---:|"
 jq -r 'select(.summary) | [
     .scenario // "random", .seeds, (.failed | length), (.unmet | length),
     "\(.sim_seconds | floor) s", ([.faults[]] | add // 0), ([.facts[]] | add // 0)
 ] | "| " + (map(tostring) | join(" | ")) + " |"' "$results"
 jq -r 'select(.verdict == "skipped") | "\n`\(.scenario)` was skipped: \(.message)"' "$results"
+echo
+echo "</details>"
+jq -rs 'map(select(.summary)) | "\n\(map(.failed | length) | add // 0) of \(map(.seeds) | add // 0) seeds failed."' "$results"

@@ -15,32 +15,34 @@ pub(crate) const SEEDS_OF_SCENARIO: Range<u64> = 0..20;
 /// Which seeds of what, and how.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct RunArguments {
-    /// Scenario files, names of files in scenarios/, and directories; without any, everything is drawn from the seed.
+    /// Scenario files, directories, or names of scenarios in scenarios/.
+    ///
+    /// Without a scenario, each seed generates a random cluster, workload and fault schedule.
     #[arg(value_name = "SCENARIO|DIR")]
     pub(crate) scenarios: Vec<String>,
-    /// One seed.
+    /// Run only this seed.
     #[arg(long, value_name = "N", conflicts_with = "seeds")]
     pub(crate) seed: Option<u64>,
-    /// The seeds from A to B, without B [default: 0..1000, with scenarios 0..20 of each].
+    /// Run the seeds from A up to but not including B [default: 0..1000, or 0..20 per scenario].
     #[arg(long, value_name = "A..B", value_parser = parse_seeds)]
     pub(crate) seeds: Option<Range<u64>>,
-    /// Print one JSON object a seed, and one for each scenario in the end, instead of text.
+    /// Print JSON Lines instead of text.
     #[arg(long)]
     pub(crate) json: bool,
-    /// Seeds that run at the same time, each in its own thread.
+    /// Number of seeds to run in parallel.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=256))]
     pub(crate) jobs: u64,
-    /// Three members with etcd's timers, twenty operations a second and faults, instead of what each seed draws: what
-    /// speed is measured with.
+    /// Use the fixed configuration for benchmarking the simulator: three members, etcd's default
+    /// timeouts, 20 operations per second, and random faults.
     #[arg(long, conflicts_with = "scenarios")]
     pub(crate) standard: bool,
-    /// Begin no run after this time, such as 90s or 10m.
-    #[arg(long, value_name = "D", value_parser = parse_duration)]
+    /// Do not start new seeds after this much time, such as 90s or 10m.
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub(crate) time_limit: Option<Duration>,
-    /// Begin no run after one has failed.
+    /// Stop after the first failure.
     #[arg(long)]
     pub(crate) fail_fast: bool,
-    /// Print the hash of each seed's trace.
+    /// Print the trace hash of each seed.
     #[arg(long, hide = true)]
     pub(crate) hashes: bool,
 }
@@ -90,14 +92,14 @@ fn parse_seeds(text: &str) -> Result<Range<u64>, String> {
     };
     let seeds = parse(first)?..parse(end)?;
     if seeds.is_empty() {
-        Err("the range is empty".to_owned())
+        Err("the range is empty: B must be greater than A".to_owned())
     } else {
         Ok(seeds)
     }
 }
 
 pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
-    let wrong = || "expected a number of seconds, minutes or hours, such as 90s or 10m".to_owned();
+    let wrong = || "expected a whole number followed by s, m or h, such as 90s or 10m".to_owned();
     let (number, unit) = text
         .split_at_checked(text.len().saturating_sub(1))
         .ok_or_else(wrong)?;
@@ -121,7 +123,7 @@ pub(crate) fn find_one(path: Option<&str>) -> Result<Subject, ScenarioError> {
         (Some(scenario), true) => Ok(Subject::Scenario(Box::new(scenario))),
         _ => Err(ScenarioError::of_file(
             path,
-            "found several scenarios, expected one",
+            "expected exactly one scenario",
         )),
     }
 }

@@ -7,7 +7,9 @@ use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use quorate_sim::run::SeedReport;
+use quorate_sim::cause::Headline;
+use quorate_sim::record::Record;
+use quorate_sim::run::{Failure, SeedReport};
 
 use crate::subject::Subject;
 
@@ -158,9 +160,16 @@ impl Batch<'_> {
             return;
         };
         let (subject, seconds) = (&self.subjects[subject], PATIENCE.as_secs());
-        let name = subject.name();
-        eprintln!("seed {seed} of {name} FAILS: it has not ended after {seconds} s of computing");
-        eprintln!("{}", subject.repro(seed));
+        let failure = Failure {
+            checker: "Simulation hang".to_owned(),
+            message: format!(
+                "{} is still running after {seconds} s of CPU time",
+                subject.describe(seed)
+            ),
+        };
+        let mut headline = Headline::new(&failure, &Record::default(), subject.repro(seed));
+        headline.hint = "the end of the trace that the command below prints".to_owned();
+        eprintln!("{headline}\n\nTo reproduce:\n{}", headline.command);
         std::process::exit(1);
     }
 

@@ -11,9 +11,11 @@
 
 use std::fmt;
 
+use crate::cause::Headline;
 use crate::load::{Group, Load, SessionWork, Work};
 use crate::options::{CrashPoint, Options};
 use crate::plan::{Fault, Kind, RotPlace, Target, Trigger};
+use crate::record::{Record, record};
 use crate::run::{Failure, run_options};
 
 const SECOND: u64 = 1_000_000_000;
@@ -47,12 +49,16 @@ enum Cut {
 
 /// All sweeps.
 pub const SWEEPS: [Sweep; 6] = [
-    Sweep::new("the only member", 1, Cut::One { member: 1 }),
-    Sweep::new("the first of three", 3, Cut::One { member: 1 }),
-    Sweep::new("the second of three", 3, Cut::One { member: 2 }),
-    Sweep::new("the third of three", 3, Cut::One { member: 3 }),
-    Sweep::new("all of three at once", 3, Cut::All),
-    Sweep::new("damage to two of three", 3, Cut::Damage),
+    Sweep::new(
+        "power loss, single-member cluster",
+        1,
+        Cut::One { member: 1 },
+    ),
+    Sweep::new("power loss on member 1 of 3", 3, Cut::One { member: 1 }),
+    Sweep::new("power loss on member 2 of 3", 3, Cut::One { member: 2 }),
+    Sweep::new("power loss on member 3 of 3", 3, Cut::One { member: 3 }),
+    Sweep::new("power loss on all 3 members", 3, Cut::All),
+    Sweep::new("bit rot on 2 of 3 members", 3, Cut::Damage),
 ];
 
 /// What a sweep came to.
@@ -205,6 +211,18 @@ fn damage(point: u64) -> Vec<Fault> {
     plan
 }
 
+impl Swept {
+    /// The headline of the first failure, if there is one. It reruns that crash point.
+    pub fn headline(&self, command: &str) -> Option<Headline> {
+        let (point, failure) = self.failures.first()?;
+        let (_, record) = record(|| run_options(SEED, self.sweep.options(*point), false));
+        let mut headline = Headline::new(failure, &record, command);
+        let name = self.sweep.name;
+        headline.faults = format!("not analyzed (injected: {name}, at crash point {point})");
+        Some(headline)
+    }
+}
+
 impl fmt::Display for Swept {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
@@ -216,12 +234,17 @@ impl fmt::Display for Swept {
         } = self;
         write!(
             f,
-            "{}: {runs} runs of {operations} operations, {reached} points, {} failed",
+            "{}: {runs} runs of up to {operations} client operations, {reached} crash points hit, {} failed",
             sweep.name,
             failures.len()
         )?;
         for (point, failure) in failures.iter().take(10) {
-            write!(f, "\n  point {point}: {failure}")?;
+            let evidence = Record::default().plain(&failure.message);
+            write!(
+                f,
+                "\n  crash point {point}: {}: {evidence}",
+                failure.checker
+            )?;
         }
         Ok(())
     }

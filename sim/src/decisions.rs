@@ -319,7 +319,7 @@ impl FromStr for Log {
 
 impl fmt::Display for LogError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "line {} is none of a log of decisions", self.line)
+        write!(f, "invalid decision log: cannot parse line {}", self.line)
     }
 }
 

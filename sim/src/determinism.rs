@@ -7,7 +7,7 @@ use quorate_sim::scenario::ScenarioError;
 use serde_json::json;
 
 use crate::arguments::RunArguments;
-use crate::output::say;
+use crate::output::{count, say};
 
 /// A run whose two traces differ.
 struct Difference {
@@ -32,7 +32,7 @@ pub(crate) fn check(arguments: &RunArguments) -> Result<ExitCode, ScenarioError>
             ExitCode::from(u8::from(!differing.is_empty()))
         }
         Err(error) => {
-            eprintln!("cannot run the second process: {error}");
+            eprintln!("cannot run the simulator in a child process: {error}");
             ExitCode::from(2)
         }
     })
@@ -53,7 +53,7 @@ fn compare(arguments: &RunArguments, runs: u64) -> io::Result<Vec<Difference>> {
     let (first, second) = (first.wait_with_output()?, second.wait_with_output()?);
     let (first, second) = (sorted_lines(&first.stdout), sorted_lines(&second.stdout));
     if first.len() as u64 != runs || second.len() as u64 != runs {
-        return Err(io::Error::other("a process ended before its last seed"));
+        return Err(io::Error::other("the process exited before its last seed"));
     }
     let mut differing = Vec::new();
     for ((run, hash), (_, other)) in first.iter().zip(&second) {
@@ -104,7 +104,7 @@ fn first_difference(seed: u64, argument: &str) -> io::Result<String> {
         .zip(second.lines())
         .find(|(one, other)| one != other);
     Ok(differing.map_or_else(
-        || "the readable traces are equal".to_owned(),
+        || "the trace hashes differ, but the printed traces are identical".to_owned(),
         |(one, other)| format!("{one} | {other}"),
     ))
 }
@@ -135,11 +135,19 @@ fn tell(arguments: &RunArguments, runs: u64, differing: &[Difference]) {
             argument,
             event,
         } = difference;
-        say(format_args!("seed {seed}{argument} DIFFERS: {event}"));
+        say(format_args!(
+            "seed {seed}{argument} is NOT deterministic; first difference: {event}"
+        ));
         say(format_args!("  {}", again(difference)));
     }
+    let verdict = if differing.is_empty() {
+        "PASSED"
+    } else {
+        "FAILED"
+    };
     say(format_args!(
-        "{runs} runs, each twice, {} differ",
+        "{verdict}: ran {} twice, {} with different traces",
+        count(runs, "seed"),
         differing.len()
     ));
 }

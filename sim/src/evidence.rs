@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_core::types::MemberId;
 use quorate_proto::raftpb::MessageType;
 
-use crate::check::PROPERTIES;
+use crate::cause::text::rule;
 use crate::record::path::Thing;
 use crate::record::{Event, Moment, Operation, Place, Record, What};
 use crate::run::{ASSERTED, Failure};
@@ -61,7 +61,7 @@ impl Named {
             let distinct: BTreeSet<u64> = all.collect();
             distinct.into_iter().collect()
         };
-        let keys = text.split("key: b\"").skip(1);
+        let keys = text.split("key \"").skip(1);
         let keys = keys.filter_map(|rest| rest.split_once('"'));
         let requests = text.split("request ").skip(1).filter_map(|rest| {
             let end = rest.find(|letter: char| !letter.is_ascii_hexdigit());
@@ -69,13 +69,13 @@ impl Named {
         });
         Self {
             members: numbers(&["MemberId("]).into_iter().map(MemberId).collect(),
-            entries: numbers(&["entry ", "index ", "index: ", "lost is Some(", "at ["]),
+            entries: numbers(&["entry ", "index ", "index: "]),
             terms: numbers(&["term ", "term: "]),
             leases: numbers(&["lease ", "lease: "]),
             clients: numbers(&["client ", "client: "]),
             watchers: numbers(&["watcher "]),
             requests: requests.collect(),
-            revisions: numbers(&["mod_revision: ", "compact) (", "revision "]),
+            revisions: numbers(&["mod_revision: ", "revision "]),
             keys: keys.map(|(key, _)| key.as_bytes().to_vec()).collect(),
         }
     }
@@ -94,14 +94,17 @@ impl Record {
         if failure.checker == ASSERTED {
             return self.evidence_of_assertion(&failure.message);
         }
-        let properties = PROPERTIES.iter();
-        let mut rules = properties.filter(|(name, _)| *name == failure.checker);
-        let rule = match rules.next() {
-            Some((_, rule)) => (*rule).to_owned(),
-            None => "a member never panics".to_owned(),
-        };
+        let rule = rule(failure).to_owned();
         let last = self.events.len().saturating_sub(1);
         let mut named = Named::in_text(&failure.message);
+        // Checkers refer to members by name, such as `m3`; panics use `MemberId`.
+        let words = failure.message.split(|it: char| !it.is_alphanumeric());
+        let words: BTreeSet<_> = words.collect();
+        for (id, name) in &self.members {
+            if words.contains(name.as_str()) && !named.members.contains(id) {
+                named.members.push(*id);
+            }
+        }
         if failure.message.contains("cannot start") {
             // Where its log and its image end says nothing of the entries there.
             named.entries.clear();
@@ -551,7 +554,7 @@ mod tests {
     #[test]
     fn a_text_names_what_it_is_about() {
         let named = Named::in_text(
-            "MemberId(12) votes in term 7 for entry 31, request 1f stands there, lease 5, key: b\"cell-1\"",
+            "MemberId(12) votes in term 7 for entry 31, request 1f stands there, lease 5, key \"cell-1\"",
         );
         assert_eq!(named.members, [MemberId(12)]);
         assert_eq!((named.terms, named.entries), (vec![7], vec![31]));

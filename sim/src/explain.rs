@@ -3,22 +3,24 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use quorate_sim::load::{Group, Work};
+use quorate_sim::cause::fault_label;
+use quorate_sim::load::{self, Group, WatchStart, Work};
 use quorate_sim::options::Options;
-use quorate_sim::plan::{Fault, Target, Trigger};
+use quorate_sim::plan::{Alteration, Fault, Kind, RotPlace, Shape, Target, Trigger, Way};
 
+use crate::output::count;
 use crate::subject::Subject;
 
 /// The schedule of a seed.
 pub(crate) fn explain(subject: &Subject, seed: u64) -> String {
     let concrete = subject.concrete(seed);
-    let mut text = format!("{}, seed {seed}\n", subject.name());
+    let mut text = format!("Configuration of {}:\n", subject.describe(seed));
     let options = &concrete.options;
     for (name, line) in settings(options) {
         writeln!(text, "  {name:<9} {line}").expect("a string takes everything");
     }
     for group in &options.load.groups {
-        writeln!(text, "  load      {}", load(group)).expect("a string takes everything");
+        writeln!(text, "  workload  {}", load(group)).expect("a string takes everything");
     }
     let mut by_time: Vec<_> = options.plan.iter().enumerate().collect();
     by_time.sort_by_key(|(_, fault)| fault.from.latest_ns());
@@ -27,14 +29,14 @@ pub(crate) fn explain(subject: &Subject, seed: u64) -> String {
         writeln!(text, "  fault {place:>3} {line}").expect("a string takes everything");
     }
     for id in &concrete.absent {
-        writeln!(text, "  absent    {id}: not in this seed").expect("a string takes everything");
+        writeln!(text, "  omitted   {id}: not selected for this seed")
+            .expect("a string takes everything");
     }
     text
 }
 
 fn settings(options: &Options) -> [(&'static str, String); 6] {
     let ns = Duration::from_nanos;
-    let ppm = |share: u32| format!("{} %", f64::from(share) / 10_000.0);
     let yes = |is: bool, text: &str| {
         if is {
             format!(", {text}")
@@ -49,42 +51,42 @@ fn settings(options: &Options) -> [(&'static str, String); 6] {
         ..
     } = options;
     let limit = |number: u64, unit: &str, none: bool| match none {
-        true => "no limit".to_owned(),
+        true => "unlimited".to_owned(),
         false => format!("{number} {unit}"),
     };
     let cluster = format!(
-        "{} members, tick {:?}, election after {} ticks{}, requests wait {:?}",
-        options.members,
+        "{}, heartbeat {:?}, election timeout {} heartbeats{}, request timeout {:?}",
+        count(options.members, "member"),
         options.tick,
         options.election_ticks,
-        yes(options.pre_vote, "asks before campaigning"),
+        yes(options.pre_vote, "pre-vote on"),
         options.request_timeout,
     );
     let time = format!(
-        "load and faults for {:?}, a machine is off for about {:?}{}{}",
+        "workload and faults for {:?}, restart delay about {:?}{}{}",
         ns(options.safety_ns),
         ns(options.restart_ns),
-        yes(options.core_first, "then a core heals alone"),
-        yes(options.final_power_loss, "in the end all lose power"),
+        yes(options.core_first, "only a quorum heals at first"),
+        yes(options.final_power_loss, "final power loss on all members"),
     );
     let storage = format!(
-        "checkpoint after {} B, {} B of log in memory, {} B of it in a message, segments of {} B{}, a turn within {:?}",
+        "checkpoint after {} B, Raft log cache {} B, max append {} B, WAL segments {} B{}, input batching {:?}",
         storage.checkpoint_bytes_min,
         storage.log_bytes_in_memory_max,
         storage.append_bytes_max,
         storage.segment_bytes,
-        yes(storage.prepares_segments, "prepared ahead"),
+        yes(storage.prepares_segments, "preallocated"),
         ns(storage.turn_ns),
     );
     let disk = format!(
-        "write {:?}, sync {:?}, {} stall, {} torn",
+        "write latency {:?}, fsync latency {:?}, {} stalls, {} torn writes",
         ns(disk.write_ns),
         ns(disk.sync_ns),
         ppm(disk.stall_ppm),
         ppm(disk.torn_ppm),
     );
     let links = format!(
-        "delay {:?}, {} lost, {} repeated, {} overtaken, {}, queue {}{}",
+        "latency {:?}, {} lost, {} duplicated, {} reordered, bandwidth {}, queue {}{}",
         ns(network.delay_ns),
         ppm(network.loss_ppm),
         ppm(network.repeat_ppm),
@@ -95,7 +97,10 @@ fn settings(options: &Options) -> [(&'static str, String); 6] {
             "messages",
             network.queue_max == u32::MAX
         ),
-        yes(network.hold, "cuts hold messages back"),
+        yes(
+            network.hold,
+            "partitions delay messages instead of dropping them"
+        ),
     );
     let deviation = options.clocks.rate_ppm as f64 / 10_000.0;
     [
@@ -107,7 +112,7 @@ fn settings(options: &Options) -> [(&'static str, String); 6] {
         (
             "clocks",
             format!(
-                "rates off by at most {deviation} %{}",
+                "drift up to {deviation}%{}",
                 yes(
                     options.clocks.forget,
                     "every process starts at the same wall clock time"
@@ -117,42 +122,131 @@ fn settings(options: &Options) -> [(&'static str, String); 6] {
     ]
 }
 
+/// Parts per million as a percentage.
+fn ppm(share: u32) -> String {
+    format!("{}%", f64::from(share) / 10_000.0)
+}
+
 fn load(group: &Group) -> String {
     let pace = Duration::from_nanos(group.think_ns);
-    let details = match &group.work {
-        Work::Mixed { .. }
-        | Work::Lease(_)
-        | Work::Lock(_)
-        | Work::Election(_)
-        | Work::Watch(_)
-        | Work::Compaction { .. } => format!("; {:?}", group.work),
-        _ => String::new(),
+    let target = match group.target {
+        load::Target::Any => "on random members",
+        load::Target::Each => "spread over the members",
+        load::Target::Leader => "on the leader",
+        load::Target::Follower => "on followers",
     };
     format!(
-        "{:<18} {} clients at {:?}, {} keys, values to {} B, every {pace:?}{details}",
+        "{:<18} {} {target}, {}, values up to {} B, think time {pace:?}{}",
         group.work.name(),
-        group.clients,
-        group.target,
-        group.keys,
+        count(group.clients, "client"),
+        count(group.keys, "key"),
         group.value_bytes_max,
+        work_details(&group.work),
     )
+}
+
+fn work_details(work: &Work) -> String {
+    match work {
+        Work::Mixed {
+            compaction_ppm,
+            lease_ppm,
+            lease_ttl_max,
+        } => format!(
+            "; {} compactions, {} lease operations, TTL up to {lease_ttl_max} s",
+            ppm(*compaction_ppm),
+            ppm(*lease_ppm)
+        ),
+        Work::Lease(it) | Work::Lock(it) | Work::Election(it) => format!(
+            "; TTL up to {} s, held for about {:?}, {} left to expire",
+            it.ttl_max,
+            Duration::from_nanos(it.hold_ns),
+            ppm(it.silent_ppm)
+        ),
+        Work::Watch(it) => {
+            let start = match it.start {
+                None => "a random revision".to_owned(),
+                Some(WatchStart::Now) => "the current revision".to_owned(),
+                Some(WatchStart::Beginning) => "the first revision".to_owned(),
+                Some(WatchStart::Compacted) => "a compacted revision".to_owned(),
+                Some(WatchStart::Past { behind_max }) => {
+                    format!("up to {behind_max} revisions back")
+                }
+                Some(WatchStart::Future {
+                    ahead_min,
+                    ahead_max,
+                }) => format!("{ahead_min} to {ahead_max} revisions ahead"),
+            };
+            format!(
+                "; from {start}, up to {} per stream, {} progress requests or reconnects",
+                it.watches_max,
+                ppm(it.restless_ppm)
+            )
+        }
+        Work::Compaction { behind_max } => format!("; keeps up to {behind_max} revisions"),
+        _ => String::new(),
+    }
 }
 
 fn fault_line(fault: &Fault, plan: &[Fault]) -> String {
     let target = match fault.target {
-        Target::SameAs(other) => format!("the target of {}", plan[other].name),
-        Target::NotSameAs(other) => format!("another one than the target of {}", plan[other].name),
+        Target::SameAs(other) => format!("same as {}", plan[other].name),
+        Target::NotSameAs(other) => format!("not that of {}", plan[other].name),
         Target::Member(number) => format!("m{number}"),
         Target::Any => "any member".to_owned(),
         Target::Leader => "the leader".to_owned(),
         Target::Follower => "a follower".to_owned(),
     };
     let from = moment(&fault.from, "at");
-    let mut line = format!("{:<22} {from} {:?} of {target}", fault.name, fault.kind);
+    let mut line = format!(
+        "{:<22} {from}: {}",
+        fault.name,
+        fault_label(fault.kind.name())
+    );
+    line.extend(fault_details(&fault.kind).map(|details| format!(" ({details})")));
     if !fault.kind.is_momentary() {
-        write!(line, ", {}", moment(&fault.until, "for")).expect("a string takes everything");
+        line += &format!(" {}", moment(&fault.until, "for"));
     }
-    line
+    format!("{line}, target: {target}")
+}
+
+fn fault_details(kind: &Kind) -> Option<String> {
+    Some(match kind {
+        Kind::Fuse(operations) => format!("after {}", count(*operations, "disk operation")),
+        Kind::FullDisk(bytes) => format!("{bytes} B free"),
+        Kind::SlowDisk(times) | Kind::SlowLinks(times) => format!("{times} times slower"),
+        Kind::Rot(RotPlace::Anywhere) => "in any file".to_owned(),
+        Kind::Rot(RotPlace::Log) => "in the WAL".to_owned(),
+        Kind::Rot(RotPlace::Image) => "in the checkpoint".to_owned(),
+        Kind::Alter(Alteration::Value) => "wrong value".to_owned(),
+        Kind::Alter(Alteration::Revision) => "wrong revision".to_owned(),
+        Kind::Alter(Alteration::Missing) => "missing key".to_owned(),
+        Kind::Alter(Alteration::Extra) => "extra key".to_owned(),
+        Kind::Partition(shape, way) => partition(*shape, *way),
+        Kind::Flap(shape, way, period_ns) => {
+            let period = Duration::from_nanos(*period_ns);
+            format!("{}, toggles every {period:?}", partition(*shape, *way))
+        }
+        Kind::LossyLinks(share) => ppm(*share),
+        Kind::NarrowLinks(bytes) => format!("{bytes} B/s"),
+        Kind::ClockRate(rate_ppm) => format!("{} times real time", *rate_ppm as f64 / 1e6),
+        Kind::WallJump(by_ms) => format!("{by_ms:+} ms"),
+        _ => return None,
+    })
+}
+
+fn partition(shape: Shape, way: Way) -> String {
+    let shape = match shape {
+        Shape::Isolate => "target isolated".to_owned(),
+        Shape::Split(size) => format!("group of {size} isolated"),
+        Shape::Halves => "two halves".to_owned(),
+        Shape::Bridge => "two halves bridged by the target".to_owned(),
+        Shape::Shatter => "all members isolated".to_owned(),
+    };
+    match way {
+        Way::Both => shape,
+        Way::Out => shape + ", outbound only",
+        Way::In => shape + ", inbound only",
+    }
 }
 
 fn moment(trigger: &Trigger, word: &str) -> String {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use quorate_sim::cause::Headline;
 use quorate_sim::plan::KINDS;
 use quorate_sim::points;
 use serde_json::json;
@@ -10,8 +11,8 @@ use crate::batch::Ran;
 use crate::report::Summary;
 use crate::subject::Subject;
 
-/// The line of a seed.
-pub(crate) fn of_seed(subject: &Subject, ran: &Ran) -> String {
+/// The line of a seed. Only failing seeds that get a report have a headline.
+pub(crate) fn of_seed(subject: &Subject, ran: &Ran, headline: Option<&Headline>) -> String {
     let report = &ran.report;
     let failure = report.failure.as_ref();
     let faults = KINDS.iter().filter_map(|kind| {
@@ -19,7 +20,7 @@ pub(crate) fn of_seed(subject: &Subject, ran: &Ran) -> String {
         Some((*kind, *count))
     });
     let command = failure.map(|_| subject.repro(report.seed));
-    let line = json!({
+    let mut line = json!({
         "scenario": subject.scenario().map(|scenario| &scenario.name),
         "seed": report.seed,
         "verdict": if failure.is_none() { "pass" } else { "fail" },
@@ -34,6 +35,9 @@ pub(crate) fn of_seed(subject: &Subject, ran: &Ran) -> String {
         "points": points_of(&report.counts),
         "repro": command,
     });
+    if let Some(headline) = headline {
+        line["headline"] = headline.to_string().into();
+    }
     line.to_string()
 }
 
@@ -45,7 +49,7 @@ pub(crate) fn of_summary(subject: &Subject, summary: &Summary) -> String {
         "summary": true,
         "verdict": if summary.is_good() { "pass" } else { "fail" },
         "seeds": summary.seeds,
-        "failed": summary.failures.keys().collect::<Vec<_>>(),
+        "failed": summary.failures,
         "unmet": summary.unmet,
         "events": summary.events,
         "sim_seconds": summary.simulated_ns as f64 / 1e9,

@@ -25,7 +25,7 @@ pub(crate) fn judge(file: &Path) -> ExitCode {
         Err(error) => return fail(file, &error.to_string()),
     };
     if history.0.is_empty() {
-        return fail(file, "there is nothing in it");
+        return fail(file, "the history is empty");
     }
     let begun = Instant::now();
     let line = |operation: usize| lines[operation];
@@ -40,8 +40,8 @@ pub(crate) fn judge(file: &Path) -> ExitCode {
                 ..
             } = compared;
             println!(
-                "linearizable: {} operations, {writes} writes and {reads} reads answered, {unknown} writes unknown of \
-                 which {unknown_seen} were seen, {groups} groups of keys, {:.1?}",
+                "linearizable: {} operations ({writes} completed writes, {reads} completed reads, {unknown} writes with \
+                 unknown outcome, of which {unknown_seen} were observed) in {groups} independent key groups, checked in {:.1?}",
                 history.0.len(),
                 begun.elapsed()
             );
@@ -52,7 +52,7 @@ pub(crate) fn judge(file: &Path) -> ExitCode {
             other,
             reason,
         }) => {
-            let other = other.map(|other| format!(" (against line {})", line(other)));
+            let other = other.map(|other| format!(" (conflicts with line {})", line(other)));
             println!(
                 "NOT linearizable: line {}{}: {reason}",
                 line(operation),
@@ -65,7 +65,10 @@ pub(crate) fn judge(file: &Path) -> ExitCode {
         }
         Err(Fault::GaveUp { operation }) => {
             let line = line(operation);
-            fail(file, &format!("the search became too long at line {line}"))
+            fail(
+                file,
+                &format!("result unknown: the search limit was reached at line {line}"),
+            )
         }
     }
 }

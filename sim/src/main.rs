@@ -4,6 +4,7 @@
 mod arguments;
 mod batch;
 mod cli;
+mod counters;
 mod determinism;
 mod explain;
 mod json;
@@ -11,6 +12,7 @@ mod judge;
 mod output;
 mod report;
 mod subject;
+mod tables;
 
 /// A run allocates for every message and entry; this takes a tenth off it.
 #[global_allocator]

@@ -6,3 +6,38 @@ use std::io::Write as _;
 pub(crate) fn say(line: impl std::fmt::Display) {
     let _ = writeln!(std::io::stdout(), "{line}");
 }
+
+/// A number with thousands separators.
+pub(crate) fn number(number: u64) -> String {
+    match number {
+        ..1000 => number.to_string(),
+        _ => format!("{},{:03}", self::number(number / 1000), number % 1000),
+    }
+}
+
+/// A number and a noun with a regular plural, such as "1 seed" or "2,000 seeds".
+pub(crate) fn count(count: u64, noun: &str) -> String {
+    let plural = if count == 1 { "" } else { "s" };
+    format!("{} {noun}{plural}", number(count))
+}
+
+/// Lists the first `max` items and counts the rest.
+pub(crate) fn list(items: &[String], max: usize) -> String {
+    let (shown, rest) = items.split_at(items.len().min(max));
+    match rest.len() {
+        0 => shown.join(", "),
+        more => format!("{} and {more} more", shown.join(", ")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn counts_have_separators_and_plurals() {
+        assert_eq!(count(1, "seed"), "1 seed");
+        assert_eq!(count(999, "seed"), "999 seeds");
+        assert_eq!(count(12_003_040, "event"), "12,003,040 events");
+    }
+}

@@ -1,23 +1,23 @@
 //! What a set of runs came to, for people.
 
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::time::Duration;
 
+use quorate_sim::cause::fault_label;
 use quorate_sim::check::{Facts, PROPERTIES};
 use quorate_sim::plan::{ALTERED, KINDS, LOST_QUORUM, is_drill};
-use quorate_sim::points;
 use quorate_sim::run::SeedReport;
-use quorate_sim::scenario::{Gathered, Scenario};
+use quorate_sim::scenario::Gathered;
 
 use crate::arguments::SEEDS_OF_SCENARIO;
 use crate::batch::{Batch, Ran};
-use crate::output::say;
+use crate::output::{count, list, number, say};
 use crate::subject::Subject;
 
 /// From so many random seeds on, a property without a single fact and a fault that was never injected are failures.
 const SEEDS_FOR_FACTS: u64 = 200;
-/// How wide lists are printed.
-const WIDTH: usize = 118;
 
 /// The sum over all runs of a batch.
 pub(crate) struct Report<'a> {
@@ -37,8 +37,8 @@ pub(crate) struct Summary {
     pub(crate) busy: Duration,
     pub(crate) facts: Facts,
     pub(crate) counts: BTreeMap<&'static str, u64>,
-    /// Failures by seed.
-    pub(crate) failures: BTreeMap<u64, String>,
+    /// The seeds that failed.
+    pub(crate) failures: BTreeSet<u64>,
     /// What was expected of all seeds together and is not so.
     pub(crate) unmet: Vec<String>,
     /// Whether that says nothing, since it is expected of more seeds than these.
@@ -61,8 +61,8 @@ impl Summary {
         for (kind, count) in report.counts {
             *self.counts.entry(kind).or_default() += count;
         }
-        if let Some(failure) = report.failure {
-            self.failures.insert(report.seed, failure.to_string());
+        if report.failure.is_some() {
+            self.failures.insert(report.seed);
         }
     }
 
@@ -84,12 +84,26 @@ impl Summary {
         kinds.map(move |kind| (*kind, count(kind)))
     }
 
-    fn facts_total(&self) -> u64 {
+    pub(crate) fn facts_total(&self) -> u64 {
         self.facts.iter().map(|(_, count)| count).sum()
     }
 
-    fn faults_total(&self) -> u64 {
+    pub(crate) fn faults_total(&self) -> u64 {
         self.faults().map(|(_, count)| count).sum()
+    }
+
+    /// The number of injected faults, with the most frequent kinds.
+    fn describe_faults(&self) -> String {
+        let mut kinds: Vec<_> = self.faults().filter(|(_, count)| *count > 0).collect();
+        kinds.sort_by_key(|(_, count)| Reverse(*count));
+        let most = kinds.iter().take(3).map(|(kind, _)| fault_label(kind));
+        let most = most.collect::<Vec<_>>().join(", ");
+        let total = number(self.faults_total());
+        match kinds.len() {
+            0 => "none".to_owned(),
+            1..=3 => format!("{total} ({most})"),
+            kinds => format!("{total} of {kinds} kinds (most often {most})"),
+        }
     }
 
     /// What was expected of random runs and is not so.
@@ -99,10 +113,10 @@ impl Summary {
         }
         let empty = self.facts.iter();
         let empty = empty.filter(|(name, count)| *count == 0 && !is_drill(name));
-        let empty = empty.map(|(name, _)| format!("the checker {name} compared nothing"));
+        let empty = empty.map(|(name, _)| format!("property {name} was never checked"));
         let absent = self.faults();
         let absent = absent.filter(|(kind, count)| *count == 0 && !is_drill(kind));
-        let absent = absent.map(|(kind, _)| format!("the fault {kind} was never injected"));
+        let absent = absent.map(|(kind, _)| format!("fault {kind} was never injected"));
         empty.chain(absent).collect()
     }
 }
@@ -156,18 +170,6 @@ impl<'a> Report<'a> {
         }
     }
 
-    /// Tells of a failure as soon as it is known; the last line reproduces it.
-    pub(crate) fn show_failure(&self, subject: &Subject, report: &SeedReport) {
-        if let Some(failure) = &report.failure {
-            say(format_args!(
-                "{} seed {} FAILS: {failure}",
-                subject.name(),
-                report.seed
-            ));
-            say(format_args!("  {}", subject.repro(report.seed)));
-        }
-    }
-
     fn total(&self) -> Summary {
         let mut total = Summary::default();
         self.summaries
@@ -181,187 +183,146 @@ impl<'a> Report<'a> {
         failed.sum()
     }
 
-    /// One line on the way.
+    /// Prints one line of progress on stderr.
     pub(crate) fn show_progress(&self, elapsed: Duration) {
-        let seconds = elapsed.as_secs_f64();
         let total = self.total();
         eprintln!(
-            "{} of {} seeds, {:.1} a second, {:.0} simulated seconds a second, {} faults injected, {} facts checked, {} failed",
-            total.seeds,
-            self.batch.len(),
-            total.seeds as f64 / seconds,
-            total.simulated_ns as f64 / 1e9 / seconds,
-            total.faults_total(),
-            total.facts_total(),
-            self.failed(),
+            "{} of {} seeds done, {} failed ({:.1} seeds/s)",
+            number(total.seeds),
+            number(self.batch.len() as u64),
+            number(self.failed() as u64),
+            total.seeds as f64 / elapsed.as_secs_f64(),
         );
     }
 
-    /// The whole report, but for the verdict. What held is only listed where everything did: a failure is not to be searched for.
-    pub(crate) fn print(&self, elapsed: Duration) {
-        if self.failed() == 0 {
-            self.each_summary(|subject, summary| match subject {
-                Subject::Scenario(scenario) => print_scenario(scenario, summary),
-                _ => print_random(summary),
-            });
-        }
-        let mut subjects = self.batch.subjects.iter();
-        if subjects.any(|subject| subject.scenario().is_some()) {
-            self.print_table();
-        }
-        let seconds = elapsed.as_secs_f64();
+    /// Prints the verdict and the totals of a batch in which no property was violated.
+    pub(crate) fn print_summary(&self, elapsed: Duration, skipped: &[(String, String)]) {
         let total = self.total();
-        let simulated = total.simulated_ns as f64 / 1e9;
-        say(format_args!(
-            "{} seeds in {seconds:.1} s ({:.1} a second), {} events, {simulated:.0} simulated cluster-seconds ({:.0} a second), {} faults, {} facts, {} failed",
-            total.seeds,
-            total.seeds as f64 / seconds,
-            total.events,
-            simulated / seconds,
-            total.faults_total(),
-            total.facts_total(),
-            self.failed(),
-        ));
-        let busy = total.busy.as_secs_f64();
-        if busy > 0.0 {
-            say(format_args!(
-                "{:.0} simulated cluster-seconds in a second of a core, which the runs had for {busy:.1} s",
-                simulated / busy
-            ));
+        let seeds = count(total.seeds, "seed");
+        match self.is_good() {
+            true => say(format_args!("PASSED: {seeds}, no property violated")),
+            false => say(format_args!(
+                "FAILED: no property violated in {seeds}, but these required cases were never tested:"
+            )),
         }
-        if (total.seeds as usize) < self.batch.len() {
-            say(
-                "the other seeds did not begin; what is expected of all seeds was not judged where some are missing",
+        self.print_gaps(false);
+        let row = |label: &str, text: String| say(format_args!("  {label:<16} {text}"));
+        let events = |name: &str, noun: &str| {
+            count(total.counts.get(name).copied().unwrap_or_default(), noun)
+        };
+        row("Ran:", self.describe_subjects());
+        let simulated = total.simulated_ns as f64 / 1e9;
+        let time = number(simulated.round() as u64);
+        let all_events = count(total.events, "event");
+        row(
+            "Simulated:",
+            format!("{time} s of cluster time, {all_events}"),
+        );
+        let operations = events("operation", "client operation");
+        let writes = events("write acknowledged", "acknowledged write");
+        row("Workload:", format!("{operations}, {writes}"));
+        row("Faults injected:", total.describe_faults());
+        let recovery = [
+            events("leader elected", "leader election"),
+            events("restart", "restart"),
+            events("snapshot installed", "snapshot install"),
+        ];
+        row("Cluster events:", recovery.join(", "));
+        let checked = total.facts.iter().filter(|(_, count)| *count > 0).count();
+        let (checks, all) = (number(total.facts_total()), PROPERTIES.len());
+        row(
+            "Checks:",
+            format!("{checks}, covering {checked} of {all} properties"),
+        );
+        let seconds = elapsed.as_secs_f64();
+        let speed = match total.busy.as_secs_f64() {
+            busy if busy > 0.0 => format!(", {:.0} simulated s per CPU second", simulated / busy),
+            _ => String::new(),
+        };
+        let rate = total.seeds as f64 / seconds;
+        row(
+            "Wall time:",
+            format!("{seconds:.1} s ({rate:.1} seeds/s{speed})"),
+        );
+        if !skipped.is_empty() {
+            let names: Vec<_> = skipped.iter().map(|(name, _)| name.clone()).collect();
+            row(
+                "Skipped:",
+                format!("{} (cannot be simulated)", list(&names, 3)),
             );
         }
+        if let Some(left) = self.not_started() {
+            let text = "the time limit was reached; coverage of unfinished ranges was not checked";
+            row("Not started:", format!("{}: {text}", count(left, "seed")));
+        }
+        let lenient = self.summaries.iter().filter(|it| it.has_few_seeds);
+        let gaps: usize = lenient.map(|it| it.unmet.len()).sum();
+        if gaps > 0 {
+            let (gaps, usual) = (count(gaps as u64, "required case"), SEEDS_OF_SCENARIO.end);
+            let text = format!("{gaps} (a failure only with {usual} or more seeds per scenario)");
+            row("Not covered:", text);
+        }
     }
 
-    fn print_table(&self) {
+    /// Prints the verdict of a batch in which a property was violated.
+    pub(crate) fn print_failed(&self, elapsed: Duration) {
+        let left = self
+            .not_started()
+            .map(|left| format!("; {} not run", number(left)));
         say(format_args!(
-            "\n{:<36} {:>6} {:>10} {:>8} {:>8} {:>10} {:>10}  verdict",
-            "scenario", "seeds", "events", "sim s", "faults", "facts", "sometimes"
+            "FAILED: {} of {} in {:.1} s{}",
+            number(self.failed() as u64),
+            count(self.total().seeds, "seed"),
+            elapsed.as_secs_f64(),
+            left.unwrap_or_default(),
         ));
-        self.each_summary(|subject, summary| {
-            let Some(scenario) = subject.scenario() else {
-                return;
-            };
-            let wanted = &scenario.expectations.sometimes;
-            let reached = points::reached(&summary.counts);
-            let reached = reached.filter(|(name, count)| *count > 0 && wanted.contains(name));
-            let verdict = match (summary.failures.len(), summary.unmet.len()) {
-                (0, 0) => "holds".to_owned(),
-                (0, unmet) if summary.is_good() => format!("holds, {unmet} not seen"),
-                (0, unmet) => format!("{unmet} UNMET"),
-                (failed, _) => format!("{failed} FAILED"),
-            };
-            say(format_args!(
-                "{:<36} {:>6} {:>10} {:>8.0} {:>8} {:>10} {:>10}  {verdict}",
-                scenario.name,
-                summary.seeds,
-                summary.events,
-                summary.simulated_ns as f64 / 1e9,
-                summary.faults_total(),
-                summary.facts_total(),
-                format!("{} of {}", reached.count(), wanted.len()),
-            ));
-        });
+        self.print_gaps(false);
     }
 
-    /// What was wrong; the last line reproduces the first failure.
-    pub(crate) fn print_verdict(&self) {
-        let mut first = None;
-        let mut place = 0;
-        self.each_summary(|subject, summary| {
-            let (name, range) = (subject.name(), self.batch.seeds_of(place));
-            place += 1;
-            for unmet in &summary.unmet {
-                let range = format!("{}..{}", range.start, range.end);
-                if summary.has_few_seeds {
-                    let usual = SEEDS_OF_SCENARIO.end;
-                    say(format_args!(
-                        "{name}: {unmet} in the seeds {range}; from {usual} seeds on that is a failure"
-                    ));
-                    continue;
-                }
-                say(format_args!("{name}: {unmet} in the seeds {range}"));
-                let argument = subject.argument();
-                first.get_or_insert(format!(
-                    "cargo run --release -p quorate-sim -- run{argument} --seeds {range}"
-                ));
+    /// Prints the required cases that no seed reached: those that are tolerated because there
+    /// were few seeds, or those that fail the batch.
+    pub(crate) fn print_gaps(&self, tolerated: bool) {
+        for (place, summary) in self.summaries.iter().enumerate() {
+            if summary.has_few_seeds != tolerated {
+                continue;
             }
-            for (seed, failure) in &summary.failures {
-                say(format_args!("{name}: seed {seed} FAILS: {failure}"));
+            let name = self.batch.subjects[place].name();
+            let Range { start, end } = self.batch.seeds_of(place);
+            for gap in &summary.unmet {
+                say(format_args!("  {name}, seeds {start}..{end}: {gap}"));
             }
-            if let Some(seed) = summary.failures.keys().next() {
-                first.get_or_insert(subject.repro(*seed));
-            }
-        });
-        if let Some(command) = first {
-            say(command);
         }
     }
-}
 
-fn print_random(summary: &Summary) {
-    say("faults and other happenings:");
-    for (kind, count) in &summary.counts {
-        say(format_args!("  {count:>12}  {kind}"));
+    /// The command that reruns the first subject that missed a required case, if one did.
+    pub(crate) fn rerun_command(&self) -> Option<String> {
+        let place = self.summaries.iter().position(|it| !it.is_good())?;
+        let Range { start, end } = self.batch.seeds_of(place);
+        Some(self.batch.subjects[place].command(&format!("run --seeds {start}..{end}")))
     }
-    say("facts compared:");
-    let meanings: BTreeMap<_, _> = PROPERTIES.iter().copied().collect();
-    for (name, count) in summary.facts.iter() {
-        say(format_args!("  {count:>12}  {name}: {}", meanings[name]));
+
+    fn not_started(&self) -> Option<u64> {
+        Some(self.batch.len() as u64 - self.total().seeds).filter(|left| *left > 0)
     }
-}
 
-fn print_scenario(scenario: &Scenario, summary: &Summary) {
-    say(format_args!(
-        "{}: {} seeds, {} events, {:.0} s simulated",
-        scenario.name,
-        summary.seeds,
-        summary.events,
-        summary.simulated_ns as f64 / 1e9
-    ));
-    let asked = |kind: &str| scenario.expectations.faults.contains(&kind);
-    let faults = summary.faults();
-    print_list(
-        "faults",
-        faults.filter(|(kind, count)| *count > 0 || asked(kind)),
-    );
-    print_list(
-        "facts",
-        summary.facts.iter().filter(|(_, count)| *count > 0),
-    );
-    let reached = points::reached(&summary.counts);
-    let wanted = &scenario.expectations.sometimes;
-    print_list(
-        "sometimes",
-        reached.filter(|(name, _)| wanted.contains(name)),
-    );
-}
-
-/// Names with numbers, under a title, in lines that are not too long.
-fn print_list<'n>(title: &str, items: impl Iterator<Item = (&'n str, u64)>) {
-    let mut line = format!("  {title:<10}");
-    let indent = line.len();
-    for (position, (name, count)) in items.enumerate() {
-        let item = format!("{name} {count}");
-        if line.len() + 2 + item.len() > WIDTH {
-            say(format_args!("{line},"));
-            line = " ".repeat(indent);
-        } else if position > 0 {
-            line.push(',');
+    fn describe_subjects(&self) -> String {
+        let seeds = |place| match self.batch.seeds_of(place) {
+            Range { start, end } if end - start == 1 => format!("seed {start}"),
+            Range { start, end } => format!("seeds {start}..{end}"),
+        };
+        match self.batch.subjects {
+            [Subject::Drawn] => format!("random clusters, workloads and faults, {}", seeds(0)),
+            [Subject::Standard] => format!("the standard configuration, {}", seeds(0)),
+            [one] => format!("scenario {}, {}", one.name(), seeds(0)),
+            all => count(all.len() as u64, "scenario"),
         }
-        line.push(' ');
-        line.push_str(&item);
-    }
-    if line.len() > indent {
-        say(line);
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use quorate_sim::scenario::Scenario;
+
     use super::*;
 
     /// Runs in which nothing happened.

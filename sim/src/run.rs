@@ -7,7 +7,7 @@ use std::fmt;
 use std::panic::{self, AssertUnwindSafe};
 use std::sync::Once;
 
-use crate::check::{Facts, Violation};
+use crate::check::{Facts, Property, Violation};
 use crate::decisions;
 use crate::effort;
 use crate::options::{Case, Options};
@@ -72,6 +72,20 @@ pub struct Failure {
 }
 
 impl Failure {
+    /// The violated property, or `None` for a panic or a failed assertion.
+    pub fn property(&self) -> Option<&'static Property> {
+        Property::find(&self.checker)
+    }
+
+    /// The usual name of the anomaly, such as "Stale read".
+    pub fn anomaly(&self) -> &str {
+        match &*self.checker {
+            PANICKED => "Panic",
+            ASSERTED => "Failed assertion",
+            other => self.property().map_or(other, |it| it.anomaly()),
+        }
+    }
+
     /// The way in which the property was broken: what was said, without the members and numbers that it names. Two
     /// failures with the same property and way are taken for the same.
     pub fn way(&self) -> String {

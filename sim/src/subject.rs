@@ -73,23 +73,48 @@ impl Subject {
         run_at_most(self.case(seed), verbose, u64::MAX)
     }
 
+    /// A seed of it in words, such as "seed 3" or "seed 3 of scenario heavy-loss".
+    pub(crate) fn describe(&self, seed: u64) -> String {
+        match self {
+            Self::Drawn => format!("seed {seed}"),
+            Self::Standard => format!("seed {seed} of the standard configuration"),
+            Self::Scenario(scenario) => format!("seed {seed} of scenario {}", scenario.name),
+        }
+    }
+
     /// The command that shows a seed again.
     pub(crate) fn repro(&self, seed: u64) -> String {
-        Self::command(seed, self.argument())
+        self.command(&format!("repro {seed}"))
     }
 
     /// The same, for a seed of a scenario file.
     pub(crate) fn repro_file(seed: u64, file: &str) -> String {
-        Self::command(seed, format!(" {file}"))
+        cargo_run(&format!("repro {seed} {}", quoted(file)))
     }
 
-    fn command(seed: u64, argument: String) -> String {
-        #[cfg(feature = "museum")]
-        let argument = argument + &quorate_sim::museum::argument();
-        let features = match cfg!(feature = "museum") {
-            true => " --features museum",
-            false => "",
-        };
-        format!("cargo run --release -p quorate-sim{features} -- repro {seed}{argument}")
+    /// The shell command that runs a subcommand on it.
+    pub(crate) fn command(&self, subcommand: &str) -> String {
+        match self {
+            Self::Scenario(it) => cargo_run(&format!("{subcommand} {}", quoted(&it.file))),
+            _ => cargo_run(&format!("{subcommand}{}", self.argument())),
+        }
+    }
+}
+
+/// The shell command that runs the simulator with the same features and the same injected bug.
+pub(crate) fn cargo_run(arguments: &str) -> String {
+    #[cfg(feature = "museum")]
+    let (features, bug) = (" --features museum", quorate_sim::museum::argument());
+    #[cfg(not(feature = "museum"))]
+    let (features, bug) = ("", "");
+    format!("cargo run --release -p quorate-sim{features} -- {arguments}{bug}")
+}
+
+/// Quotes a path for a POSIX shell, if it needs that.
+fn quoted(path: &str) -> String {
+    let is_plain = |letter: char| letter.is_alphanumeric() || "_-.,:=+/@%".contains(letter);
+    match path.chars().all(is_plain) {
+        true => path.to_owned(),
+        false => format!("'{}'", path.replace('\'', r"'\''")),
     }
 }

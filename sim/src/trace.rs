@@ -10,12 +10,12 @@ use crate::record;
 
 /// How to read a readable trace.
 pub const LEGEND: &str = "\
-The columns: simulated time in seconds; the number of the event; the member that it happens at; what happens; details.
-`sends to`: x2 is a message that will arrive twice, x0 one that is lost. `hears from`: what arrives is taken at the next
-`turn`, which shows the member's state after it. `wants a write`: the number of the write in the upper 32 bits, the sum of the
-indexes of its entries in the lower. `is asked by`, `answers`: requests; `the judge` asks when load and faults are over.
-Names of faults have their place in the plan above, from 0, as detail.
-   seconds    event  who  what                    details";
+Trace columns: simulated time, event number, member, event, details.
+  step            The member processes the inputs that it has received. Details: its Raft state afterward.
+  sends to        A Raft message. `(dropped)` and `(duplicated)` show what the network will do with it.
+  request from    A client request. `checker` is the client that tests the cluster after all faults have healed.
+  fault starts    The number in the details is that of the fault in the schedule above.
+    seconds   event  at   what                    details";
 
 /// A line of a readable trace: at which member, what, and details.
 pub fn line(who: &str, what: impl fmt::Display, details: impl fmt::Display) -> String {

@@ -1,6 +1,7 @@
 //! Some hundred seeds as plain tests: everything holds, everything is looked at, and twice the same.
 
 use std::collections::BTreeMap;
+use std::process::Command;
 
 use quorate_sim::check::{Facts, PROPERTIES};
 use quorate_sim::plan::is_drill;
@@ -56,4 +57,81 @@ fn every_property_holds_and_is_looked_at() {
             report.seed
         );
     }
+}
+
+/// Runs `quorate-sim run` in the workspace root. Returns its exit code and stdout.
+fn run_command(arguments: &[&str]) -> (Option<i32>, String) {
+    let output = Command::new(env!("CARGO_BIN_EXE_quorate-sim"))
+        .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
+        .arg("run")
+        .args(arguments)
+        .output()
+        .expect("the simulator starts");
+    let text = String::from_utf8(output.stdout).expect("UTF-8");
+    (output.status.code(), text)
+}
+
+/// Writes a short scenario without faults that requires a fault, and returns its path.
+fn scenario_with_a_coverage_gap(name: &str) -> String {
+    let path = format!("{}/{name}.toml", env!("CARGO_TARGET_TMPDIR"));
+    let text = format!(
+        "# Nothing goes wrong.\nformat = 1\nname = \"{name}\"\nbase = \"plain\"\n\
+         [time]\nsafety = \"1s\"\n[[load]]\nkind = \"put\"\nclients = 1\nrate = 1\n\
+         [expect]\nsometimes = [\"disk.full\"]\n"
+    );
+    std::fs::write(&path, text).expect("a writable target directory");
+    path
+}
+
+#[test]
+fn a_passing_run_prints_a_short_summary_and_tables_only_with_verbose() {
+    let (code, summary) = run_command(&["--seeds", "0..2"]);
+    assert_eq!(code, Some(0), "{summary}");
+    assert!(summary.starts_with("PASSED: 2 seeds"), "{summary}");
+    assert!(summary.lines().count() <= 10, "{summary}");
+
+    let (code, verbose) = run_command(&["--seeds", "0..2", "--verbose"]);
+    assert_eq!(code, Some(0), "{verbose}");
+    for (property, description) in PROPERTIES {
+        let row = format!("{property}: {description}");
+        assert!(verbose.contains(&row), "{property} in\n{verbose}");
+    }
+    assert!(verbose.contains("rot (bit rot)"), "{verbose}");
+}
+
+#[test]
+fn the_summary_does_not_grow_with_the_number_of_scenarios() {
+    let paths = (0..15).map(|it| scenario_with_a_coverage_gap(&format!("quiet-{it}")));
+    let paths: Vec<_> = paths.collect();
+    let mut arguments: Vec<_> = paths.iter().map(String::as_str).collect();
+    arguments.extend(["--seed", "0"]);
+    let (code, summary) = run_command(&arguments);
+    assert_eq!(code, Some(0), "{summary}");
+    assert!(summary.lines().count() <= 11, "{summary}");
+    assert!(summary.contains("15 required cases"), "{summary}");
+
+    arguments.push("--verbose");
+    let (_, verbose) = run_command(&arguments);
+    let rows = verbose.lines().filter(|it| it.starts_with("quiet-"));
+    assert_eq!(rows.count(), 15, "{verbose}");
+}
+
+#[test]
+fn a_run_that_misses_a_required_case_says_which_without_verbose() {
+    let path = scenario_with_a_coverage_gap("uncovered");
+    let (code, text) = run_command(&[&path]);
+    assert_eq!(code, Some(1), "{text}");
+    let lines: Vec<_> = text.lines().collect();
+    assert!(
+        lines[0].starts_with("FAILED") && lines[0].contains("never tested"),
+        "{text}"
+    );
+    assert!(
+        lines[1].contains("uncovered, seeds 0..20") && lines[1].contains("disk.full"),
+        "{text}"
+    );
+    assert!(
+        lines[lines.len() - 1].contains(" -- run --seeds 0..20 "),
+        "{text}"
+    );
 }

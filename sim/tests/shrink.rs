@@ -1,10 +1,12 @@
 //! From a red seed to its cause, with a bug that is known.
 #![cfg(feature = "museum")]
 
+use std::process::Command;
 use std::time::Duration;
 
 use quorate_core::museum::{Bug, find, plant, with_strikes};
 use quorate_sim::cause::{Cause, Origin};
+use quorate_sim::check::Property;
 use quorate_sim::effort::worth;
 use quorate_sim::museum::{Hunt, Sorted, TRAIL_SEEDS};
 use quorate_sim::options::{Case, Options};
@@ -127,16 +129,12 @@ fn damage_is_traced_back_to_the_step_that_did_it() {
 fn inspections_see_damage_in_logs_rows_indexes_and_watches() {
     catch_panics();
     for (bug, occasion, damage) in [
-        (
-            "B18",
-            Occasion::Start,
-            "has read an entry that nobody wrote",
-        ),
-        ("B28", Occasion::Turn, "has another row than the log makes"),
-        ("B30", Occasion::Turn, "a watch goes back"),
-        ("B32", Occasion::Turn, "has lost a row"),
-        ("B33", Occasion::Start, "its index does not know"),
-        ("B35", Occasion::Turn, "a watch begins too early"),
+        ("B18", Occasion::Start, "recovered an altered log entry"),
+        ("B28", Occasion::Turn, "stores the wrong change"),
+        ("B30", Occasion::Turn, "a watch went back"),
+        ("B32", Occasion::Turn, "is missing history"),
+        ("B33", Occasion::Start, "missing from its key index"),
+        ("B35", Occasion::Turn, "a watch started too early"),
     ] {
         let hunt = hunts(&[bug]).remove(0);
         let origins = (0..500).filter_map(|seed| hunt.with_bug(|| Origin::find(&hunt.case(seed))));
@@ -149,7 +147,7 @@ fn inspections_see_damage_in_logs_rows_indexes_and_watches() {
 
 #[test]
 fn a_cause_that_cannot_be_written_says_so() {
-    let run = std::process::Command::new(env!("CARGO_BIN_EXE_quorate-sim"))
+    let run = Command::new(env!("CARGO_BIN_EXE_quorate-sim"))
         .args(["run", "--museum", "B06", "--seed", "0", "--json"])
         .args(["--shrink-limit", "1s", "--out"])
         .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/Cargo.toml/no-folder"))
@@ -164,24 +162,157 @@ fn a_cause_that_cannot_be_written_says_so() {
     assert_eq!(group["failures"][0]["seed"], 0);
 }
 
-#[test]
-fn what_is_printed_of_a_failure_is_short_and_leads_to_its_page() {
-    let out = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("of-a-failure");
-    let run = std::process::Command::new(env!("CARGO_BIN_EXE_quorate-sim"))
-        .args(["run", "--museum", "B06", "--seed", "0"])
-        .args(["--shrink-limit", "2s", "--out"])
-        .arg(&out)
+const LABELS: [&str; 5] = [
+    "Anomaly:",
+    "Evidence:",
+    "Faults needed:",
+    "Where to look:",
+    "Reproduce:",
+];
+
+/// Runs the simulator in the workspace root. Returns its exit code and stdout.
+fn simulate(arguments: &[&str]) -> (Option<i32>, String) {
+    let output = Command::new(env!("CARGO_BIN_EXE_quorate-sim"))
+        .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
+        .args(arguments)
         .output()
-        .expect("the simulator");
-    assert_eq!(run.status.code(), Some(1), "{run:?}");
-    let text = String::from_utf8(run.stdout).expect("text");
-    let lines: Vec<_> = text.lines().collect();
-    assert!(lines.len() < 20, "{text}");
+        .expect("the simulator starts");
+    let text = String::from_utf8(output.stdout).expect("UTF-8");
+    (output.status.code(), text)
+}
+
+/// Checks that a report starts with the five lines and a blank line, and returns their texts.
+fn headline(report: &str) -> [&str; 5] {
+    let mut lines = report.lines();
+    let texts = LABELS.map(|label| {
+        let text = lines.next().and_then(|line| line.strip_prefix(label));
+        text.unwrap_or_else(|| panic!("no `{label}` line in\n{report}"))
+            .trim()
+    });
+    assert_eq!(lines.next(), Some(""), "{report}");
+    for raw in ["MemberId", "Some(", "{", "b\""] {
+        assert!(!texts[1].contains(raw), "`{raw}` in\n{report}");
+    }
+    assert!(texts.iter().all(|text| !text.is_empty()), "{report}");
+    texts
+}
+
+/// The text after a label in the details of a report.
+fn detail<'r>(report: &'r str, label: &str) -> &'r str {
+    let text = report.lines().find_map(|line| line.strip_prefix(label));
+    text.expect(report).trim()
+}
+
+/// Runs a printed command in a shell, with the test binary in place of `cargo run`.
+fn reproduce(command: &str) -> String {
+    let cargo = "cargo run --release -p quorate-sim --features museum -- ";
+    let arguments = command.strip_prefix(cargo).expect(command);
+    let output = Command::new("sh")
+        .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
+        .args(["-c", &format!("\"$0\" {arguments} --quiet")])
+        .arg(env!("CARGO_BIN_EXE_quorate-sim"))
+        .output()
+        .expect("a shell");
+    assert_eq!(output.status.code(), Some(1), "{command}: {output:?}");
+    String::from_utf8(output.stdout).expect("UTF-8")
+}
+
+#[test]
+fn an_analyzed_failure_starts_with_five_lines_whose_command_reproduces_it() {
+    // The space checks that the command quotes its path.
+    let out = concat!(env!("CARGO_TARGET_TMPDIR"), "/analyzed failures");
+    for (bug, seed, property, fault) in [
+        ("B06", "0", "raft.committed-on-quorum", ""),
+        ("B08", "1", "durable.recovered", "power loss"),
+        ("B11", "1", "raft.monotone", ""),
+    ] {
+        let (code, text) = simulate(&[
+            "run",
+            "--inject-bug",
+            bug,
+            "--seed",
+            seed,
+            "--shrink-limit",
+            "2s",
+            "--out",
+            out,
+        ]);
+        assert_eq!(code, Some(1), "{text}");
+        assert!(text.lines().count() < 20, "{text}");
+        let lines @ [anomaly, evidence, faults, hint, command] = headline(&text);
+        let name = Property::find(property).expect("a property").anomaly();
+        assert_eq!(anomaly, format!("{name} ({property})"));
+        assert!(
+            faults.contains(fault) && !faults.contains("not analyzed"),
+            "{text}"
+        );
+        assert!(
+            hint.starts_with("event ") && hint.contains("core/src/"),
+            "{text}"
+        );
+        assert_eq!(text.lines().last(), Some(command));
+        assert_eq!(headline(&reproduce(command))[..2], [anomaly, evidence]);
+
+        let read = |label| std::fs::read_to_string(detail(&text, label)).expect(label);
+        assert_eq!(headline(&read("Full report:")), lines);
+        let html = read("HTML report:");
+        assert!(
+            [anomaly, faults, hint].iter().all(|it| html.contains(it)),
+            "{text}"
+        );
+    }
+}
+
+#[test]
+fn many_unanalyzed_failures_share_one_report_that_says_so() {
+    let out = concat!(env!("CARGO_TARGET_TMPDIR"), "/unanalyzed-failures");
+    let run = [
+        "run",
+        "--museum",
+        "B11",
+        "--seeds",
+        "0..16",
+        "--no-shrink",
+        "--out",
+        out,
+    ];
+    let (code, text) = simulate(&run);
+    assert_eq!(code, Some(1), "{text}");
+    let [anomaly, evidence, faults, hint, command] = headline(&text);
+    assert!(faults.starts_with("not analyzed"), "{text}");
+    assert!(hint.contains("a hint"), "{text}");
     assert!(
-        lines.last().is_some_and(|it| it.contains(" repro ")),
+        detail(&text, "Failing seeds:").split(", ").count() > 4,
         "{text}"
     );
-    let page = lines.iter().find_map(|line| line.split_once("as a page: "));
-    let (_, page) = page.expect(&text);
-    assert!(std::path::Path::new(page).is_file(), "{text}");
+    assert_eq!(text.matches(anomaly).count(), 1, "{text}");
+    assert_eq!(headline(&reproduce(command))[..2], [anomaly, evidence]);
+
+    // The CI summary takes the same lines from the JSON output.
+    let (_, json) = simulate(&[&run[..], &["--json"]].concat());
+    let mut lines = json
+        .lines()
+        .map(|line| serde_json::from_str(line).expect(line));
+    let first = lines.find_map(|line: serde_json::Value| line.get("headline").cloned());
+    let first = first.expect("a failing seed has a headline");
+    assert!(text.contains(first.as_str().expect("a string")), "{first}");
+}
+
+#[test]
+fn shrink_starts_with_the_five_lines() {
+    let out = concat!(env!("CARGO_TARGET_TMPDIR"), "/shrunk-failures");
+    let (code, text) = simulate(&[
+        "shrink",
+        "0",
+        "--museum",
+        "B06",
+        "--time-limit",
+        "1s",
+        "--out",
+        out,
+    ]);
+    assert_eq!(code, Some(0), "{text}");
+    let [anomaly, .., command] = headline(&text);
+    assert_eq!(text.lines().last(), Some(command));
+    assert_eq!(headline(&reproduce(command))[0], anomaly);
 }

@@ -103,14 +103,14 @@ impl Difference {
     pub fn sentence(&self) -> String {
         let tell = |record: &Record| match record.line(self.event) {
             Some(line) => short(line),
-            None => "nothing more".to_owned(),
+            None => "end of run".to_owned(),
         };
         let (fails, passes) = (tell(&self.fails), tell(&self.passes));
         let event = match fails == passes {
             // What was decided there shows later.
             true => format!("event {} is `{fails}` in both runs", self.event),
             false => format!(
-                "event {} is `{fails}`, in the run that passes `{passes}`",
+                "event {} is `{fails}` in the failing run and `{passes}` in the passing run",
                 self.event
             ),
         };
@@ -119,11 +119,11 @@ impl Difference {
         };
         let at = &self.fails.events[state.moment];
         let other = match &state.passes {
-            Some((_, other)) => format!("in the run that passes it {other}"),
-            None => "in the run that passes it never comes to that".to_owned(),
+            Some((_, other)) => format!("in the passing run it {other}"),
+            None => "the passing run never reaches that state".to_owned(),
         };
         format!(
-            "{event}; then {} {} at event {} ({}), {other}",
+            "{event}. Later, {} {} at event {} ({}), whereas {other}",
             state.member,
             state.fails,
             at.number,
@@ -177,6 +177,10 @@ fn tell(position: Position) -> String {
         applied,
         leads,
     } = position;
-    let role = if leads { "leads" } else { "follows" };
-    format!("{role} in term {term} with {committed} committed and {applied} applied")
+    let role = if leads {
+        "the leader"
+    } else {
+        "not the leader"
+    };
+    format!("is {role} in term {term} with commit index {committed} and applied index {applied}")
 }

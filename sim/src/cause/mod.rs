@@ -10,10 +10,14 @@
 //! | `nearest.rs` | how likely the failure was at each moment, and the nearest run that passes |
 //! | `difference.rs` | the first state in which that one differs, on which member, and what led there |
 //! | `groups.rs` | which failures have the same cause |
-//! | `text.rs` | all of that, for people |
+//! | `headline.rs` | the five lines that start a failure report |
+//! | `text.rs` | the details that follow them |
+//! | `labels.rs` | plain names for faults |
 
 mod difference;
 mod groups;
+mod headline;
+mod labels;
 mod nearest;
 mod needs;
 mod origin;
@@ -23,12 +27,14 @@ pub mod text;
 
 use crate::decisions::{self, Edits, Fresh, Log};
 use crate::options::Case;
-use crate::plan::{Fault, Target, Trigger};
 use crate::run::Failure;
 use crate::shrink::{Failing, Trial, run_case};
 
 pub use difference::{Difference, State, compare};
 pub use groups::{Group, group};
+pub use headline::Headline;
+pub(crate) use headline::list_faults;
+pub use labels::{describe, fault_label};
 pub use nearest::{Likelihood, Nearest};
 pub use needs::{Necessity, Need, Share, needs};
 pub use origin::Origin;
@@ -85,23 +91,6 @@ impl Cause {
         };
         steps.rev().max_by_key(rise).filter(|step| rise(step) >= 20)
     }
-}
-
-/// What a fault does, in a few words.
-pub fn describe(fault: &Fault) -> String {
-    let target = match &fault.target {
-        Target::Any => "any member".to_owned(),
-        Target::Leader => "the leader".to_owned(),
-        Target::Follower => "a follower".to_owned(),
-        Target::Member(number) => format!("m{number}"),
-        Target::SameAs(_) => "the same member".to_owned(),
-        Target::NotSameAs(_) => "another member".to_owned(),
-    };
-    let from = match &fault.from {
-        Trigger::At(at_ns) => format!("at {}", seconds(*at_ns)),
-        Trigger::When { predicate, .. } => format!("when {}", predicate.text),
-    };
-    format!("{} of {target} {from}", fault.kind.name())
 }
 
 /// A time, as people read it.

@@ -192,7 +192,7 @@ fn describe(edits: &Edits) -> String {
             let mut purposes = purposes.iter();
             purposes.any(|known| *known as u64 == purpose)
         });
-        known.map_or("something else", |(name, _)| *name)
+        known.map_or("other", |(name, _)| *name)
     };
     let mut counts: Vec<(String, u64)> = Vec::new();
     for decision in edits.keys() {
@@ -206,8 +206,8 @@ fn describe(edits: &Edits) -> String {
         }
     }
     let counts = counts.iter().map(|(what, count)| match count {
-        1 => format!("one draw of the {what} stream"),
-        _ => format!("{count} draws of the {what} stream"),
+        1 => format!("one random choice ({what}) is different"),
+        _ => format!("{count} random choices ({what}) are different"),
     });
     counts.collect::<Vec<_>>().join(" and ")
 }
@@ -227,7 +227,7 @@ pub(super) fn without_a_fault(failing: &Failing, faults: &[Necessity]) -> Option
             case,
             edits: Edits::new(),
             after: None,
-            change: format!("there is no {}", faults[place].fault),
+            change: format!("the {} is left out", faults[place].fault),
         })
     })
 }

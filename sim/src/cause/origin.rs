@@ -69,13 +69,12 @@ impl Origin {
             damage,
             is_latent,
         } = self;
-        let unseen = if *is_latent {
-            ", and showed only later"
-        } else {
-            ""
+        let what = match is_latent {
+            true => "State first went wrong, unnoticed until later,",
+            false => "The failure was detected",
         };
         let damage = record.plain(&damage.message);
-        format!("It went wrong at event {event}, {occasion}{unseen}: {damage}")
+        format!("{what} at event {event}, {occasion}: {damage}")
     }
 
     /// Whether the same went wrong in the same way, while the same was done.

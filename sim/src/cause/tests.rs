@@ -35,7 +35,7 @@ fn a_fault_is_told_by_its_kind_its_target_and_its_time() {
         names,
         [
             "crash of m2 at 0.900 s",
-            "transfer of any member at 1.500 s"
+            "leadership transfer targeting a random member at 1.500 s"
         ]
     );
 }

@@ -1,16 +1,17 @@
-//! The causes of many failures: a table with the smallest run of each.
+//! Groups the failures of a batch by cause, and minimizes one run of each group.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quorate_sim::cause::{Cause, Group, Origin, group};
+use quorate_sim::cause::{Cause, Group, Headline, Origin, group, text};
 use quorate_sim::effort;
 use quorate_sim::shrink::{Failing, map};
 use serde_json::{Value, json};
 
 use super::arguments::cores;
+use super::failures::{Failed, Finding, by_property};
 use super::{findings, say, stop};
-use crate::subject::Subject;
 
 /// Making one run small takes no more events than one core simulates in this time, if there are others.
 const ONE_MAX: Duration = Duration::from_secs(60);
@@ -19,6 +20,8 @@ const BATCH: usize = 50;
 
 /// What was found out about a group, from its first failure.
 struct Explained {
+    headline: Headline,
+    events_before: u64,
     smallest: Failing,
     cause: Cause,
     /// The smallest run as a scenario.
@@ -28,38 +31,73 @@ struct Explained {
 /// That, or why nothing was.
 type Explanation = Result<Explained, String>;
 
-/// Groups the failures of these seeds, leaves the cause of each group in the folder of its first seed, and tells of them. No
-/// further group is looked into after so many events.
-pub(super) fn find(failures: &[(&Subject, u64)], out: &Path, events_max: u64, is_json: bool) {
-    let groups = group(origins(failures));
+/// Groups the failures by cause, and writes a report for the first seed of each group. No further
+/// group is analyzed after `events_max` events.
+fn analyze(failures: &[Failed<'_>], out: &Path, events_max: u64) -> Vec<(Group, Explanation)> {
     let end = effort::spent().saturating_add(events_max);
-    let explained = groups.iter().map(|group| {
+    let explained = group(origins(failures)).into_iter().map(|group| {
         let left = end.saturating_sub(effort::spent());
-        explain(
-            failures[group.failures[0]],
-            out,
-            left.min(effort::worth(ONE_MAX)),
-        )
+        let budget = left.min(effort::worth(ONE_MAX));
+        let explained = explain(&failures[group.failures[0]], out, budget);
+        (group, explained)
     });
-    let groups: Vec<_> = groups.iter().zip(explained).collect();
-    if !is_json {
-        return print(&groups, failures);
+    explained.collect()
+}
+
+/// Analyzes the failures and returns one finding per cause.
+pub(super) fn find<'a>(failed: &'a [Failed<'a>], out: &Path, events_max: u64) -> Vec<Finding<'a>> {
+    let mut ungrouped: BTreeSet<_> = (0..failed.len()).collect();
+    let mut findings = Vec::new();
+    for (group, explained) in analyze(failed, out, events_max) {
+        for number in &group.failures {
+            ungrouped.remove(number);
+        }
+        let seeds: Vec<_> = group.failures.iter().map(|it| &failed[*it]).collect();
+        findings.push(match explained {
+            Ok(it) => Finding {
+                minimized: findings::describe_minimized(
+                    &seeds[0].subject.describe(seeds[0].seed),
+                    it.events_before,
+                    &it.smallest,
+                ),
+                headline: it.headline,
+                rule: text::rule(&it.smallest.failure),
+                folder: Ok(it.file.parent().unwrap_or(out).to_owned()),
+                seeds,
+            },
+            Err(reason) => Finding::unanalyzed(seeds, out, &reason),
+        });
     }
-    for (group, explained) in &groups {
-        say(to_json(group, explained, failures));
+    let reason = match stop::is_wanted() {
+        true => "interrupted",
+        false => "the seed passed when it was rerun",
+    };
+    let rest = ungrouped.into_iter().map(|it| &failed[it]);
+    findings.extend(by_property(rest, out, reason));
+    findings
+}
+
+/// Analyzes the failures and prints one JSON object per cause.
+pub(super) fn print_json(failures: &[Failed<'_>], out: &Path, events_max: u64) {
+    for (group, explained) in analyze(failures, out, events_max) {
+        say(to_json(&group, &explained, failures));
     }
 }
 
 /// Where each run went wrong, until the user wants what is known.
-fn origins(failures: &[(&Subject, u64)]) -> Vec<(usize, Origin)> {
+fn origins(failures: &[Failed<'_>]) -> Vec<(usize, Origin)> {
     let mut origins = Vec::new();
     for batch in failures.chunks(BATCH).take_while(|_| !stop::is_wanted()) {
         if failures.len() > BATCH {
-            eprintln!("grouping: {} of {} failures", origins.len(), failures.len());
+            eprintln!(
+                "grouping failures by cause: {} of {} done",
+                origins.len(),
+                failures.len()
+            );
         }
         origins.extend(map(cores(), batch.len() as u64, |number| {
-            let (subject, seed) = batch[number as usize];
-            Origin::find(&subject.case(seed))
+            let failed = &batch[number as usize];
+            Origin::find(&failed.subject.case(failed.seed))
         }));
     }
     let numbered = origins.into_iter().enumerate();
@@ -69,80 +107,42 @@ fn origins(failures: &[(&Subject, u64)]) -> Vec<(usize, Origin)> {
 }
 
 /// Makes a run small, and writes its scenario, test, report and page.
-fn explain((subject, seed): (&Subject, u64), out: &Path, events_max: u64) -> Explanation {
+fn explain(failed: &Failed<'_>, out: &Path, events_max: u64) -> Explanation {
+    let (subject, seed) = (failed.subject, failed.seed);
     if stop::is_wanted() {
         return Err("interrupted".to_owned());
     }
     if events_max == 0 {
-        return Err("--shrink-limit gives more time".to_owned());
+        return Err("the budget ran out; raise --shrink-limit".to_owned());
     }
-    eprintln!("looking into {} seed {seed}", subject.name());
-    let failing =
-        findings::failing(subject, seed).ok_or("it does not fail so when written as a scenario")?;
+    eprintln!(
+        "minimizing {} (Ctrl-C to stop early)",
+        subject.describe(seed)
+    );
+    let failing = findings::failing(subject, seed)
+        .ok_or("the failure does not recur when the run is written as a scenario")?;
+    let events_before = failing.events;
     let smallest = findings::shrink(failing, cores(), events_max);
     let folder = findings::folder(out, subject, seed);
     let unwritten = |error| format!("cannot write into {}: {error}", folder.display());
     if stop::is_wanted() {
         let file = findings::leave_smallest(&folder, &smallest).map_err(unwritten)?;
         return Err(format!(
-            "interrupted; the smallest run so far: {}",
+            "interrupted; the smallest failing scenario so far is {}",
             file.display()
         ));
     }
     let cause = Cause::find(&smallest, cores());
     let faults = subject.concrete(seed).options.plan.len();
-    let file = findings::leave_cause(&folder, &smallest, &cause, faults, &subject.repro(seed));
+    let left = findings::leave_cause(&folder, &smallest, &cause, faults, &subject.repro(seed));
+    let (file, headline) = left.map_err(unwritten)?;
     Ok(Explained {
-        file: file.map_err(unwritten)?,
+        file,
+        headline,
+        events_before,
         smallest,
         cause,
     })
-}
-
-fn print(groups: &[(&Group, Explanation)], failures: &[(&Subject, u64)]) {
-    let Some((largest, _)) = groups.first() else {
-        return;
-    };
-    say(format_args!(
-        "\n{:<28} {:>6} {:>8}  needs",
-        "cause", "seeds", "events"
-    ));
-    for (group, explained) in groups {
-        let (subject, seed) = failures[group.failures[0]];
-        let (events, more) = match explained {
-            Ok(it) => (
-                it.smallest.events,
-                format!(
-                    "{}; see {}",
-                    in_words(&it.cause.needed()),
-                    it.file.display()
-                ),
-            ),
-            Err(why) => (
-                group.origin.event,
-                format!("not known ({} seed {seed}): {why}", subject.name()),
-            ),
-        };
-        let (property, seeds) = (&group.origin.damage.checker, group.failures.len());
-        say(format_args!(
-            "{property:<28} {seeds:>6} {events:>8}  {more}"
-        ));
-    }
-    let mut explained = groups.iter().filter_map(|(_, it)| it.as_ref().ok());
-    for it in explained.clone() {
-        let page = it.file.with_file_name(findings::PAGE);
-        say(format_args!("what happened, as a page: {}", page.display()));
-    }
-    let (subject, seed) = failures[largest.failures[0]];
-    say(explained
-        .next()
-        .map_or_else(|| subject.repro(seed), Explained::repro));
-}
-
-impl Explained {
-    fn repro(&self) -> String {
-        Subject::repro_file(self.smallest.case.seed, &self.file.display().to_string())
-    }
 }
 
 pub(super) fn in_words(kinds: &[&str]) -> String {
@@ -152,9 +152,9 @@ pub(super) fn in_words(kinds: &[&str]) -> String {
     }
 }
 
-fn to_json(group: &Group, explanation: &Explanation, failures: &[(&Subject, u64)]) -> Value {
+fn to_json(group: &Group, explanation: &Explanation, failures: &[Failed<'_>]) -> Value {
     let seeds = group.failures.iter().map(|number| {
-        let (subject, seed) = failures[*number];
+        let Failed { subject, seed, .. } = &failures[*number];
         json!({"scenario": subject.scenario().map(|it| &it.name), "seed": seed})
     });
     let seeds: Vec<_> = seeds.collect();
@@ -169,6 +169,8 @@ fn to_json(group: &Group, explanation: &Explanation, failures: &[(&Subject, u64)
         smallest,
         cause,
         file,
+        headline,
+        ..
     } = explained;
     json!({
         "cause": smallest.failure.checker,
@@ -179,7 +181,8 @@ fn to_json(group: &Group, explanation: &Explanation, failures: &[(&Subject, u64)
         "failures": seeds,
         "events": smallest.events,
         "smallest": file.display().to_string(),
-        "repro": explained.repro(),
+        "repro": headline.command,
+        "headline": headline.to_string(),
     })
 }
 

@@ -6,13 +6,14 @@ use std::time::Instant;
 use quorate_sim::crash_points::SWEEPS;
 
 use super::say;
+use crate::subject::cargo_run;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct CrashPoints {
-    /// Take only every n-th point.
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
+    /// Test only every Nth crash point.
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
     every: u64,
-    /// Runs at the same time.
+    /// Number of parallel runs.
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u64).range(1..=256))]
     jobs: u64,
 }
@@ -20,13 +21,26 @@ pub(super) struct CrashPoints {
 impl CrashPoints {
     pub(super) fn run(&self) -> ExitCode {
         let begun = Instant::now();
-        let mut is_good = true;
+        let mut results = Vec::new();
         for sweep in SWEEPS {
-            let swept = sweep.run(self.every, self.jobs);
-            say(swept.to_string());
-            is_good &= swept.failures.is_empty();
+            eprintln!("testing: {}", sweep.name);
+            results.push(sweep.run(self.every, self.jobs));
         }
-        say(format_args!("{:.1} s", begun.elapsed().as_secs_f64()));
-        ExitCode::from(u8::from(!is_good))
+        let command = cargo_run(&format!("crash-points --every {}", self.every));
+        let headline = results.iter().find_map(|swept| swept.headline(&command));
+        if let Some(headline) = &headline {
+            say(format_args!("{headline}\n"));
+        }
+        results.iter().for_each(say);
+        let verdict = if headline.is_some() {
+            "FAILED"
+        } else {
+            "PASSED"
+        };
+        say(format_args!(
+            "{verdict} in {:.1} s",
+            begun.elapsed().as_secs_f64()
+        ));
+        ExitCode::from(u8::from(headline.is_some()))
     }
 }

@@ -12,11 +12,11 @@ use crate::subject::Subject;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Debug {
-    /// The seed.
+    /// The seed to run.
     seed: u64,
-    /// A scenario file, or the name of one in scenarios/.
+    /// Scenario file, or the name of one in scenarios/ [default: a random configuration].
     scenario: Option<String>,
-    /// What `run --standard` runs.
+    /// Use the same configuration as `run --standard`.
     #[arg(long, conflicts_with = "scenario")]
     standard: bool,
 }
@@ -30,13 +30,16 @@ impl Debug {
         };
         let mut session = Session::new(subject.case(self.seed));
         let verdict = match &session.report().failure {
-            Some(failure) => format!("FAILS: {}; `why` shows it", failure.checker),
-            None => "holds".to_owned(),
+            Some(failure) => format!(
+                "failed: {} ({}). Type `why` for the evidence",
+                failure.anomaly(),
+                failure.checker
+            ),
+            None => "passed".to_owned(),
         };
         say(format_args!(
-            "{}, seed {} {verdict}; `help` shows the commands",
-            subject.name(),
-            self.seed
+            "{} {verdict}. Type `help` for a list of commands.",
+            subject.describe(self.seed)
         ));
         let is_typed = stdin().is_terminal();
         loop {
@@ -48,7 +51,7 @@ impl Debug {
                 Ok(0) => return Ok(ExitCode::SUCCESS),
                 Ok(_) => {}
                 Err(error) => {
-                    eprintln!("{error}");
+                    eprintln!("cannot read a command from stdin: {error}");
                     return Ok(ExitCode::from(2));
                 }
             }

@@ -10,9 +10,9 @@ use crate::explain::explain;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Explain {
-    /// A scenario file, or the name of one in scenarios/; without one, what is drawn from the seed alone.
+    /// Scenario file, or the name of one in scenarios/ [default: a random configuration].
     scenario: Option<String>,
-    /// The seed.
+    /// The seed whose configuration is printed.
     #[arg(long, default_value_t = 0)]
     seed: u64,
 }

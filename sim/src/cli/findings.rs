@@ -8,22 +8,26 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use quorate_sim::cause::{Cause, Need, text};
+use quorate_sim::cause::{Cause, Headline, Need, text};
 use quorate_sim::page::{self, Findings, Page};
 use quorate_sim::record::record;
 use quorate_sim::run::Failure;
 use quorate_sim::scenario::{Scenario, write};
 use quorate_sim::shrink::{Failing, Shrinker, run_case};
 
-use super::stop;
+use super::failures::Failed;
+use super::{say, stop};
 use crate::explain::explain;
+use crate::output::number;
 use crate::subject::Subject;
 
 /// How often progress is shown.
 const PROGRESS_EVERY: Duration = Duration::from_secs(5);
 
 /// The page of a failure, in its folder.
-pub(super) const PAGE: &str = "page.html";
+const PAGE: &str = "page.html";
+/// The text report, in the same directory.
+pub(super) const REPORT: &str = "report.txt";
 
 /// Where failures are kept that no folder is named for.
 pub(super) fn usual_folder() -> PathBuf {
@@ -39,34 +43,73 @@ pub(super) fn folder(out: &Path, subject: &Subject, seed: u64) -> PathBuf {
     out.join(format!("{}-{seed}", subject.name()))
 }
 
-/// Runs the seed again and leaves what can be said at once. The file to read.
+/// Reruns a failing seed and writes the reports that need no analysis. Returns the headline, and
+/// the directory of the reports or why they could not be written.
 pub(super) fn leave_first_report(
-    folder: &Path,
-    subject: &Subject,
-    seed: u64,
-) -> io::Result<PathBuf> {
+    out: &Path,
+    failed: &Failed<'_>,
+) -> (Headline, Result<PathBuf, String>) {
+    let (subject, seed, failure) = (failed.subject, failed.seed, &failed.failure);
     let (report, record) = record(|| subject.run(seed, false));
-    let Some(failure) = &report.failure else {
-        return Err(io::Error::other("the run holds when it is made again"));
-    };
-    fs::create_dir_all(folder)?;
     let command = subject.repro(seed);
-    let file = folder.join("report.txt");
-    let text = text::first_look(failure, &record);
-    let schedule = explain(subject, seed);
-    fs::write(&file, format!("{text}\nThe run:\n{schedule}\n{command}\n"))?;
-    page::write(
-        &folder.join(PAGE),
-        &Page {
-            title: &format!("{}, seed {seed}", subject.name()),
-            command: &command,
-            schedule: &schedule,
-            record: &record,
-            failure: Some(failure),
-            findings: Findings::default(),
-        },
-    )?;
-    Ok(file)
+    let headline = Headline::new(failure, &record, &command);
+    let folder = folder(out, subject, seed);
+    let write = || {
+        if report.failure.is_none() {
+            return Err(io::Error::other("the seed passed when it was rerun"));
+        }
+        fs::create_dir_all(&folder)?;
+        let details = text::first_look(failure, &record);
+        let schedule = explain(subject, seed);
+        let shrink = subject.command(&format!("shrink {seed}"));
+        let report = format!(
+            "{headline}\n\n{details}\n{schedule}\n\
+             To minimize this run and find the faults that it needs:\n{shrink}\n\n\
+             To reproduce:\n{command}\n"
+        );
+        fs::write(folder.join(REPORT), report)?;
+        page::write(
+            &folder.join(PAGE),
+            &Page {
+                title: &subject.describe(seed),
+                command: &command,
+                schedule: &schedule,
+                record: &record,
+                failure: Some(failure),
+                findings: Findings::default(),
+            },
+        )
+    };
+    let written = match write() {
+        Ok(()) => Ok(folder),
+        Err(error) => Err(format!("cannot write into {}: {error}", folder.display())),
+    };
+    (headline, written)
+}
+
+/// Prints the paths of the text report and the HTML report in a directory.
+pub(super) fn print_paths(folder: &Path) {
+    say(format_args!(
+        "Full report:   {}",
+        folder.join(REPORT).display()
+    ));
+    say(format_args!(
+        "HTML report:   {}",
+        folder.join(PAGE).display()
+    ));
+}
+
+/// How much smaller the run of `seed` has become.
+pub(super) fn describe_minimized(seed: &str, events_before: u64, small: &Failing) -> String {
+    let (before, after) = (number(events_before), number(small.events));
+    format!("{seed}, from {before} events to {after}; the lines above describe the minimized run")
+}
+
+/// The headline of a minimized run that was written to `file` but not analyzed.
+pub(super) fn headline_of(small: &Failing, file: &Path) -> Headline {
+    let (_, record) = record(|| run_case(&small.case, u64::MAX));
+    let command = Subject::repro_file(small.case.seed, &file.display().to_string());
+    Headline::new(&small.failure, &record, command)
 }
 
 /// What a seed came to, as a case that can be made smaller. `None` if it holds.
@@ -85,7 +128,7 @@ pub(super) fn shrink(failing: Failing, jobs: usize, events_max: u64) -> Failing 
         if shown.elapsed() >= PROGRESS_EVERY {
             *shown = Instant::now();
             let left = left.load(Ordering::Relaxed);
-            eprintln!("shrinking: {left} of {first} events are left; Ctrl-C takes that");
+            eprintln!("minimizing: down from {first} to {left} events (Ctrl-C keeps this result)");
         }
     };
     let mut shrinker = Shrinker {
@@ -110,7 +153,8 @@ pub(super) fn name(failing: &Failing) -> String {
 /// The small case as a scenario.
 pub(super) fn as_scenario(name: &str, failing: &Failing) -> String {
     let about = format!(
-        "Breaks {}: {}.",
+        "{}: a minimized run that violates {}. {}",
+        failing.failure.anomaly(),
         failing.failure.checker,
         text::rule(&failing.failure),
     );
@@ -125,7 +169,7 @@ pub(super) fn as_test(name: &str, scenario: &str, failure: &Failure) -> String {
         .find_map(|line| line.strip_prefix("seed = "));
     let seed = seed.unwrap_or("0");
     format!(
-        r##"//! {checker}: {rule}.
+        r##"//! Regression test for {checker}: {rule}
 
 use quorate_sim::run::run_scenario;
 use quorate_sim::scenario::Scenario;
@@ -134,7 +178,7 @@ const SCENARIO: &str = r#"{scenario}"#;
 
 #[test]
 fn {function}() {{
-    let scenario = Scenario::parse("{name}.toml", SCENARIO).expect("a scenario");
+    let scenario = Scenario::parse("{name}.toml", SCENARIO).expect("a valid scenario");
     let report = run_scenario(&scenario, {seed}, false);
     assert_eq!(report.failure.map(|failure| failure.to_string()), None);
 }}
@@ -156,14 +200,14 @@ pub(super) fn leave_smallest(folder: &Path, small: &Failing) -> io::Result<PathB
     Ok(file)
 }
 
-/// Replaces the first report by everything that is known. The scenario's file.
+/// Replaces the first report with the full analysis. Returns the scenario file and the headline.
 pub(super) fn leave_cause(
     folder: &Path,
     small: &Failing,
     cause: &Cause,
     faults_before: usize,
     original: &str,
-) -> io::Result<PathBuf> {
+) -> io::Result<(PathBuf, Headline)> {
     let file = leave_smallest(folder, small)?;
     let name = name(small);
     let scenario = as_scenario(&name, small);
@@ -173,29 +217,33 @@ pub(super) fn leave_cause(
     let seed = small.case.seed;
     let (report, record) = record(|| subject.run(seed, false));
     let failure = report.failure.as_ref();
-    let failure = failure.ok_or_else(|| io::Error::other("the small scenario holds"))?;
+    let failure = failure
+        .ok_or_else(|| io::Error::other("the minimized scenario passed when it was rerun"))?;
     let (why, last) = (
         text::explain(cause, small, faults_before),
         text::first_look(failure, &record),
     );
     let command = subject.repro(seed);
+    let headline = Headline::new(failure, &record, &command).with_cause(cause, small);
     let report = format!(
-        "{why}\n{last}\nThe smallest scenario that fails so ({}):\n\n{scenario}\nIt was made from\n{original}\n\n{command}\n",
+        "{headline}\n\n{last}\n{why}\nMinimized scenario ({}):\n\n{scenario}\n\
+         The original run, before it was minimized:\n{original}\n\nTo reproduce:\n{command}\n",
         file.display()
     );
-    fs::write(folder.join("report.txt"), report)?;
-    page::write(
+    fs::write(folder.join(REPORT), report)?;
+    page::write_with_headline(
         &folder.join(PAGE),
         &Page {
-            title: &format!("{name}, seed {seed}"),
+            title: &subject.describe(seed),
             command: &command,
             schedule: &explain(&subject, seed),
             record: &record,
             failure: Some(failure),
             findings: findings(cause, scenario),
         },
+        &headline,
     )?;
-    Ok(file)
+    Ok((file, headline))
 }
 
 /// The cause, as the page shows it.

@@ -19,26 +19,26 @@ const REGISTERS: (u64, u64) = (3, 2);
 
 #[derive(Debug, clap::Args)]
 pub(super) struct History {
-    /// The seed of a run, or a file with one operation a line.
+    /// A seed to simulate, or a history file to convert (one operation per line).
     #[arg(value_name = "SEED|FILE")]
     of: String,
-    /// A scenario file, or the name of one in scenarios/.
+    /// Scenario file, or the name of one in scenarios/ [default: a random configuration].
     scenario: Option<String>,
-    /// For which program.
+    /// Output format.
     #[arg(long, value_enum, default_value_t = Format::Lines)]
     format: Format,
-    /// The file to write, instead of the standard output.
+    /// Output file [default: stdout].
     #[arg(short, long, value_name = "FILE")]
     output: Option<PathBuf>,
 }
 
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
 enum Format {
-    /// One operation a line, as `judge` reads it.
+    /// One operation per line, the input format of `judge`.
     Lines,
-    /// JSON for Porcupine: `sim/porcupine` has a program that takes it.
+    /// JSON for the Porcupine checker in `sim/porcupine`.
     Porcupine,
-    /// EDN for Elle's `rw-register`.
+    /// EDN for Elle's `rw-register` checker.
     Elle,
 }
 
@@ -65,12 +65,12 @@ impl History {
         };
         match written {
             Ok(()) => Ok(ExitCode::SUCCESS),
-            Err(error) => Ok(self.fail(&format!("it cannot be written: {error}"))),
+            Err(error) => Ok(self.fail(&format!("cannot write the output: {error}"))),
         }
     }
 
     fn fail(&self, reason: &str) -> ExitCode {
-        eprintln!("the history of {}: {reason}", self.of);
+        eprintln!("cannot export the history of {}: {reason}", self.of);
         ExitCode::from(2)
     }
 }
@@ -80,7 +80,9 @@ fn of_seed(seed: u64, subject: &Subject) -> history::History {
     let mut case = subject.case(seed);
     let groups = &mut case.options.load.groups;
     if !groups.iter().any(|group| group.work == Work::Register) {
-        eprintln!("nobody uses registers in this run: three clients join it");
+        eprintln!(
+            "note: this run has no `register` workload, so three register clients were added"
+        );
         let (clients, keys) = REGISTERS;
         groups.push(Group {
             clients,
@@ -90,7 +92,8 @@ fn of_seed(seed: u64, subject: &Subject) -> history::History {
     }
     let (report, record) = record(|| run_at_most(case, false, u64::MAX));
     if let Some(failure) = report.failure {
-        eprintln!("the run fails: {failure}");
+        let evidence = record.plain(&failure.message);
+        eprintln!("warning: the run failed: {}: {evidence}", failure.anomaly());
     }
     record.registers
 }

@@ -7,7 +7,7 @@ use crate::judge::judge;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Judge {
-    /// The file (docs/simulation.md says what is in it), or - for the standard input.
+    /// History file with one operation per line, as `history` writes it, or - for stdin.
     file: PathBuf,
 }
 

@@ -9,7 +9,7 @@ use super::say;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct List {
-    /// Scenario files, and directories of them.
+    /// Scenario files or directories.
     #[arg(value_name = "SCENARIO|DIR", default_value = "scenarios")]
     scenarios: Vec<String>,
 }

@@ -7,6 +7,7 @@ mod causes;
 mod crash_points;
 mod debug;
 mod explain;
+mod failures;
 mod findings;
 mod history;
 mod judge;
@@ -37,18 +38,21 @@ use crate::output::say;
 #[command(
     name = "quorate-sim",
     version,
-    about = "Deterministic simulation of Quorate clusters under faults"
+    about = "Deterministic simulator that tests Quorate clusters under injected faults",
+    after_help = "Without a subcommand, the arguments are those of `run`.\n\n\
+        Exit codes: 0 if all checks pass, 1 if a seed fails or a required case was never tested, \
+        2 if the command could not be run."
 )]
 struct Arguments {
     #[command(subcommand)]
     command: Option<Command>,
     #[command(flatten)]
     run: run::Run,
-    /// Plant a known bug, such as B07, to see what finds it.
+    /// Inject a known bug, such as B07, to see how the simulator catches it.
     #[cfg(feature = "museum")]
-    #[arg(long = "museum", global = true, value_name = "BUG", value_parser = quorate_sim::museum::parse)]
+    #[arg(long = "museum", visible_alias = "inject-bug", global = true, value_name = "BUG", value_parser = quorate_sim::museum::parse)]
     planted: Option<quorate_core::museum::Bug>,
-    /// Switch a mutant on, in a build that has some.
+    /// Enable a mutant (only in a build made by quorate-mutants).
     #[cfg(feature = "museum")]
     #[arg(long, global = true, hide = true, value_name = "N")]
     mutant: Option<u32>,
@@ -56,33 +60,39 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Run seeds, of scenarios or with everything drawn, and check every property; the default.
+    /// Simulate many seeds and check every property (the default command).
     Run(run::Run),
-    /// Tell whether a history of clients, one operation a line, is linearizable.
+    /// Check whether a recorded client history is linearizable.
     Judge(judge::Judge),
-    /// Write what clients saw for a judge elsewhere: the history of a seed, or one from a file.
+    /// Export a client history for `judge`, Porcupine or Elle.
     History(history::History),
-    /// Run one seed again and print its events.
+    /// Rerun one seed and print its event trace.
     Repro(repro::Repro),
-    /// Run one seed again and write what happened on a page for a browser.
+    /// Rerun one seed and write an interactive HTML report.
+    #[command(visible_alias = "report")]
     Page(page::Page),
-    /// Run one seed again and look at any moment of it: commands from a prompt or a pipe; `help` shows them.
+    /// Step forward and backward through one seed in a time-travel debugger.
+    ///
+    /// Commands are read from the terminal or a pipe. Type `help` for a list.
     Debug(debug::Debug),
-    /// Make the run of a seed that fails as small as it can be, write it as a scenario and a test, and tell why it fails.
+    /// Minimize a failing seed, analyze its cause, and write a regression test.
     Shrink(shrink::Shrink),
-    /// Print what a seed makes of a scenario: the cluster, the load, and what goes wrong when.
+    /// Print the cluster settings, workload and fault schedule of one seed.
     Explain(explain::Explain),
-    /// List scenarios with what they hunt.
+    /// List scenarios with a one-line description of each.
     List(list::List),
-    /// Run each seed twice, in two processes, and compare the hashes of the traces.
+    /// Run each seed in two processes and check that the traces are identical.
     CheckDeterminism(RunArguments),
-    /// Run one script of 200 operations again and again, with the power going at each operation of a disk in turn; and with
-    /// all copies of the data but one damaged.
+    /// Test crash recovery by cutting power at every disk operation of a fixed workload.
+    ///
+    /// The workload has at least 200 client operations and is rerun once per crash point. A last
+    /// set of runs corrupts a disk sector on two of three members.
     CrashPoints(crash_points::CrashPoints),
-    /// Plant known bugs, one at a time, and tell how soon each is found.
+    /// Inject known bugs one at a time and measure how quickly each is found.
     #[cfg(feature = "museum")]
+    #[command(visible_alias = "bugs")]
     Museum(museum::Museum),
-    /// Carry out runs for the program that looks for mutants that no property notices.
+    /// Run seeds on behalf of quorate-mutants, the mutation testing tool.
     #[cfg(feature = "museum")]
     #[command(hide = true)]
     Mutants(mutants::Mutants),

@@ -12,28 +12,28 @@ use super::{say, truth};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Museum {
-    /// Bugs from B01 to B40; without any, all.
+    /// Bugs to inject, from B01 to B40 [default: all].
     #[arg(value_name = "BUG", value_parser = parse)]
     bugs: Vec<Bug>,
-    /// Seeds after which a bug counts as not found.
+    /// Give up on a bug after this many seeds.
     #[arg(long, value_name = "N", default_value_t = 2000, value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
     seeds: u64,
-    /// How often the hunt for each bug begins anew, at other seeds.
+    /// Number of independent searches per bug, each starting at a different seed.
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=1000))]
     trails: u64,
-    /// Hunts at the same time, each in its own thread [default: one a core].
+    /// Number of parallel searches [default: one per CPU].
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=256))]
     jobs: Option<u64>,
-    /// Make one failing run of each bug small, find out why it fails, and compare that with what is known.
+    /// Test the cause analysis: minimize one failure per bug and compare the result with the known cause.
     #[arg(long, conflicts_with_all = ["trails", "json"])]
     causes: bool,
-    /// With --causes, write scenario, test, report and page of each bug into a folder here.
+    /// With --causes: directory for each bug's scenario, regression test and reports.
     #[arg(long, value_name = "DIR", requires = "causes")]
     out: Option<PathBuf>,
-    /// Put so many failures of all bugs into groups, and compare these with the bugs.
+    /// Test failure grouping: collect N failures and check that each group matches one bug.
     #[arg(long, value_name = "N", conflicts_with_all = ["trails", "json", "causes"], value_parser = clap::value_parser!(u64).range(1..=100_000))]
     groups: Option<u64>,
-    /// Print one JSON object a bug instead of a table.
+    /// Print one JSON object per bug instead of a table.
     #[arg(long)]
     json: bool,
 }
@@ -75,7 +75,7 @@ impl Museum {
             let id = hunts[trail.hunt].exhibit.id;
             let caught = trail.catch.as_ref();
             let end = caught.map_or("not found".to_owned(), |it| {
-                format!("{} at seed {}", it.property, it.seed)
+                format!("caught by {} at seed {}", it.property, it.seed)
             });
             let of_all = hunts.len() as u64 * self.trails;
             eprintln!(
@@ -93,7 +93,8 @@ impl Museum {
         if self.json {
             return rows.iter().for_each(|row| say(row.to_json()));
         }
-        say("bug  found  median  95 %   events  seconds  by                       in");
+        say("            seeds needed");
+        say("bug  found  median   p95   events  seconds  caught by                searched in");
         rows.iter().for_each(|row| say(row.to_line()));
         let found = rows.iter().filter(|row| row.is_found()).count();
         say(format_args!("{found} of {} bugs found", rows.len()));
@@ -154,11 +155,14 @@ impl Row<'_> {
         let caught = self.trails.iter().filter_map(|trail| trail.catch.as_ref());
         let stays: Vec<_> = caught
             .filter(|it| !it.holds_without)
-            .map(|it| it.seed)
+            .map(|it| it.seed.to_string())
             .collect();
         let note = match stays.is_empty() {
             true => String::new(),
-            false => format!("; without the bug these fail, too: {stays:?}"),
+            false => format!(
+                "; these seeds also fail without the bug: {}",
+                stays.join(", ")
+            ),
         };
         format!(
             "{}  {found:<5}  {:>6}  {:>4}  {:>7}  {:>7.1}  {properties:<23}  {}{note}",

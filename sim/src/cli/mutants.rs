@@ -34,8 +34,9 @@ impl Mutants {
                 Some((seed, scenario)) => (seed, Some(scenario)),
                 None => (&*line, None),
             };
-            let wrong =
-                |_| ScenarioError::of_file(&line, "expected a seed, and a scenario or nothing");
+            let wrong = |_| {
+                ScenarioError::of_file(&line, "expected a seed, optionally followed by a scenario")
+            };
             let seed = seed.parse().map_err(wrong)?;
             let subject = find_one(scenario)?;
             if subject.skipped().is_some() {

@@ -14,14 +14,14 @@ use crate::subject::Subject;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Page {
-    /// The seed.
+    /// The seed to run.
     seed: u64,
-    /// A scenario file, or the name of one in scenarios/.
+    /// Scenario file, or the name of one in scenarios/ [default: a random configuration].
     scenario: Option<String>,
-    /// What `run --standard` runs.
+    /// Use the same configuration as `run --standard`.
     #[arg(long, conflicts_with = "scenario")]
     standard: bool,
-    /// The file to write [default: the scenario's name and the seed, in the present folder].
+    /// Output file [default: <scenario>-<seed>.html in the current directory].
     #[arg(short, long, value_name = "FILE")]
     output: Option<PathBuf>,
 }
@@ -35,7 +35,7 @@ impl Page {
         let written = page::write(
             &file,
             &page::Page {
-                title: &format!("{}, seed {seed}", subject.name()),
+                title: &subject.describe(seed),
                 command: &subject.repro(seed),
                 schedule: &explain(&subject, seed),
                 record: &record,
@@ -44,15 +44,15 @@ impl Page {
             },
         );
         if let Err(error) = written {
-            eprintln!("{}: {error}", file.display());
+            eprintln!("cannot write {}: {error}", file.display());
             return Ok(ExitCode::from(2));
         }
         let verdict = match &report.failure {
-            Some(failure) => format!("FAILS: {}", failure.checker),
-            None => "holds".to_owned(),
+            Some(failure) => format!("failed: {} ({})", failure.anomaly(), failure.checker),
+            None => "passed".to_owned(),
         };
         say(format_args!(
-            "seed {seed} {verdict}; see {}",
+            "seed {seed} {verdict}; wrote the HTML report to {}",
             file.display()
         ));
         Ok(ExitCode::SUCCESS)

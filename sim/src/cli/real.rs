@@ -13,14 +13,15 @@ const SERVER: &str = "quorate";
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Real {
-    /// Run the scenarios on real processes in network namespaces, too, and print a table: one seed each.
+    /// Run one seed of each scenario against real server processes in network namespaces.
     #[arg(long, requires = "scenarios", conflicts_with_all = ["seeds", "standard", "time_limit", "fail_fast"])]
     real: bool,
-    /// With --real: a server that takes etcd's flags; each gets a column [default: quorate, beside this program].
+    /// With --real: a server binary that accepts etcd's flags; repeat to compare several [default:
+    /// quorate in the same directory as this binary].
     #[arg(long, value_name = "PATH", requires = "real")]
     binary: Vec<PathBuf>,
-    /// With --real: end load and faults after this time, instead of when the scenario says.
-    #[arg(long, value_name = "D", value_parser = parse_duration, requires = "real")]
+    /// With --real: stop the workload and faults after this time instead of the scenario's duration.
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, requires = "real")]
     cut: Option<Duration>,
 }
 
@@ -61,7 +62,7 @@ impl Real {
         command.arg("--").args(&runs.scenarios);
         match command.status() {
             Ok(status) => ExitCode::from(status.code().map_or(2, |code| code as u8)),
-            Err(error) => misused(&format!("{}: {error}", program.display())),
+            Err(error) => misused(&format!("cannot run {}: {error}", program.display())),
         }
     }
 }
@@ -79,7 +80,7 @@ fn beside(name: &str) -> Result<PathBuf, String> {
         false => "",
     };
     Err(format!(
-        "there is no {name} in {}; build it there: cargo build{release} --bin {SERVER} --bin {PROGRAM}",
+        "cannot find {name} in {}; build it with: cargo build{release} --bin {SERVER} --bin {PROGRAM}",
         folder.display()
     ))
 }

@@ -2,6 +2,8 @@
 
 use std::process::ExitCode;
 
+use quorate_sim::cause::{Headline, text};
+use quorate_sim::record::record;
 use quorate_sim::scenario::ScenarioError;
 
 use super::arguments::find_one;
@@ -11,14 +13,14 @@ use crate::subject::Subject;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Repro {
-    /// The seed.
+    /// The seed to run.
     seed: u64,
-    /// A scenario file, or the name of one in scenarios/.
+    /// Scenario file, or the name of one in scenarios/ [default: a random configuration].
     scenario: Option<String>,
-    /// What `run --standard` runs.
+    /// Use the same configuration as `run --standard`.
     #[arg(long, conflicts_with = "scenario")]
     standard: bool,
-    /// Print the verdict only.
+    /// Do not print the event trace.
     #[arg(long)]
     quiet: bool,
 }
@@ -34,26 +36,40 @@ impl Repro {
 }
 
 fn repeat(seed: u64, subject: &Subject, quiet: bool) -> ExitCode {
-    say(explain(subject, seed));
     if !quiet {
+        say(explain(subject, seed));
         say(quorate_sim::trace::LEGEND);
     }
     let report = subject.run(seed, !quiet);
-    match &report.failure {
-        None => {
-            let hash = report
-                .hash
-                .map_or_else(String::new, |hash| hash.to_string());
-            let events = report.events;
-            say(format_args!(
-                "seed {seed} holds: {events} events, trace {hash}"
-            ));
-            ExitCode::SUCCESS
+    let Some(failure) = &report.failure else {
+        if quiet {
+            say(explain(subject, seed));
         }
-        Some(failure) => {
-            say(format_args!("seed {seed} FAILS: {failure}"));
-            say(subject.repro(seed));
-            ExitCode::from(1)
-        }
+        let hash = report.hash.map(|hash| hash.to_string());
+        let (events, hash) = (report.events, hash.unwrap_or_default());
+        say(format_args!(
+            "PASSED: seed {seed}, {events} events, trace hash {hash}"
+        ));
+        return ExitCode::SUCCESS;
+    };
+    // Recording is slow, so only a failing run pays for it.
+    let (_, record) = record(|| subject.run(seed, false));
+    let headline = Headline::new(failure, &record, subject.repro(seed));
+    let gap = if quiet { "" } else { "\n" };
+    say(format_args!("{gap}{headline}\n"));
+    say(format_args!("Property:      {}", text::rule(failure)));
+    let evidence = record.plain(&failure.message);
+    if evidence != headline.evidence {
+        say(format_args!("Full evidence: {evidence}"));
     }
+    say("");
+    if quiet {
+        say(explain(subject, seed));
+    }
+    say(format_args!(
+        "FAILED: seed {seed}, after {} events",
+        report.events
+    ));
+    say(format_args!("To reproduce:\n{}", headline.command));
+    ExitCode::from(1)
 }

@@ -14,26 +14,28 @@ use crate::subject::Subject;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Shrink {
-    /// The seed.
+    /// The seed to run.
     seed: u64,
-    /// A scenario file, or the name of one in scenarios/.
+    /// Scenario file, or the name of one in scenarios/ [default: a random configuration].
     scenario: Option<String>,
-    /// What `run --standard` runs.
+    /// Use the same configuration as `run --standard`.
     #[arg(long, conflicts_with = "scenario")]
     standard: bool,
-    /// Write the scenario to this file, and nothing else.
+    /// Write only the minimized scenario to this file, and skip the cause analysis.
     #[arg(short, long, value_name = "FILE", conflicts_with = "out")]
     output: Option<PathBuf>,
-    /// Write scenario, test, report and page into a folder here [default: target/quorate-sim, or quorate-sim without a
-    /// target folder].
+    /// Directory for the scenario, the regression test and the reports [default:
+    /// target/quorate-sim, or ./quorate-sim if there is no target directory].
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
-    /// Runs at the same time [default: one a core].
+    /// Number of parallel runs [default: one per CPU].
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=256))]
     jobs: Option<u64>,
-    /// Take the smallest run that was found after what one core simulates in this time, about: it is counted in events, so
-    /// that the result is the same on every machine. Ctrl-C takes it at once.
-    #[arg(long, value_name = "D", value_parser = parse_duration, default_value = "60s")]
+    /// Budget for minimizing, in approximate CPU time.
+    ///
+    /// The budget is converted to a number of simulated events, so the result is the same on every
+    /// machine. Press Ctrl-C to stop early and keep the smallest run so far.
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "60s")]
     time_limit: Duration,
 }
 
@@ -44,46 +46,61 @@ impl Shrink {
             false => find_one(self.scenario.as_deref())?,
         };
         let Some(failing) = findings::failing(&subject, self.seed) else {
-            eprintln!("seed {} holds: there is nothing to shrink", self.seed);
+            eprintln!(
+                "nothing to minimize: {} passes, or its failure does not recur when the run is written as a scenario",
+                subject.describe(self.seed)
+            );
             return Ok(ExitCode::from(2));
         };
         let jobs = self.jobs.map_or_else(cores, |jobs| jobs as usize);
         let (begun, before) = (Instant::now(), failing.events);
         let faults_before = failing.case.options.plan.len();
         let small = findings::shrink(failing, jobs, effort::worth(self.time_limit));
-        let took = begun.elapsed().as_secs_f64();
-        eprintln!(
-            "{before} events before, {} after, {took:.1} s",
-            small.events
-        );
+        eprintln!("minimized in {:.1} s", begun.elapsed().as_secs_f64());
+        let folder = self.folder(&subject);
+        let unanalyzed = |file: PathBuf| {
+            let headline = findings::headline_of(&small, &file);
+            (file, headline, None)
+        };
         let written = if let Some(file) = &self.output {
             let stem = file.file_stem().unwrap_or_default().to_string_lossy();
-            std::fs::write(file, findings::as_scenario(&stem, &small)).map(|()| file.clone())
+            let written = std::fs::write(file, findings::as_scenario(&stem, &small));
+            written.map(|()| unanalyzed(file.clone()))
         } else if stop::is_wanted() {
-            findings::leave_smallest(&self.folder(&subject), &small)
+            findings::leave_smallest(&folder, &small).map(unanalyzed)
         } else {
             let begun = Instant::now();
             let cause = Cause::find(&small, jobs);
-            let took = begun.elapsed().as_secs_f64();
-            say(text::explain(&cause, &small, faults_before));
-            eprintln!("the cause took {took:.1} s");
-            let folder = self.folder(&subject);
+            eprintln!("analyzed in {:.1} s", begun.elapsed().as_secs_f64());
             let original = subject.repro(self.seed);
-            findings::leave_cause(&folder, &small, &cause, faults_before, &original)
+            let left = findings::leave_cause(&folder, &small, &cause, faults_before, &original);
+            left.map(|(file, headline)| (file, headline, Some(cause)))
         };
-        match written {
-            Ok(file) => {
-                let file = file.display();
-                say(format_args!("{file} fails with {}", small.failure.checker));
-                say(Subject::repro_file(small.case.seed, &file.to_string()));
-                Ok(ExitCode::SUCCESS)
-            }
+        let (file, headline, cause) = match written {
+            Ok(written) => written,
             Err(error) => {
-                eprintln!("cannot write what was found: {error}");
-                Ok(ExitCode::from(2))
+                let path = self.output.as_ref().unwrap_or(&folder);
+                eprintln!("cannot write {}: {error}", path.display());
+                return Ok(ExitCode::from(2));
             }
+        };
+        let minimized = findings::describe_minimized(&subject.describe(self.seed), before, &small);
+        say(format_args!("{headline}\n"));
+        say(format_args!(
+            "Property:      {}",
+            text::rule(&small.failure)
+        ));
+        say(format_args!("Minimized:     {minimized}"));
+        say(format_args!("Scenario:      {}", file.display()));
+        if let Some(cause) = cause {
+            findings::print_paths(&folder);
+            let analysis = text::explain(&cause, &small, faults_before);
+            say(format_args!("\n{}", analysis.trim_end()));
         }
+        say(format_args!("\nTo reproduce:\n{}", headline.command));
+        Ok(ExitCode::SUCCESS)
     }
+
     fn folder(&self, subject: &Subject) -> PathBuf {
         let out = self.out.clone().unwrap_or_else(findings::usual_folder);
         findings::folder(&out, subject, self.seed)

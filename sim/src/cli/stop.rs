@@ -15,7 +15,9 @@ static WANTED: LazyLock<Arc<AtomicBool>> = LazyLock::new(|| {
     let listening = register_conditional_shutdown(SIGINT, ENDED, Arc::clone(&wanted))
         .and_then(|_| register(SIGINT, Arc::clone(&wanted)));
     if let Err(error) = listening {
-        eprintln!("Ctrl-C ends the program and leaves nothing: {error}");
+        eprintln!(
+            "cannot install the Ctrl-C handler, so Ctrl-C will discard partial results: {error}"
+        );
     }
     wanted
 });

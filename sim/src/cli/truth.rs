@@ -53,7 +53,8 @@ pub(super) fn find(
     });
     rows.sort_by_key(|(place, _)| *place);
     say(
-        "bug   events  small  times  seconds  needs                    seconds  struck  named  seconds",
+        "     ------- minimization -------  ------- fault analysis -------  ----- origin event ----\n\
+         bug   before  after  ratio  seconds  faults needed            seconds  actual  found  seconds  property",
     );
     rows.iter().for_each(|(_, row)| say(row.to_line()));
     let rows: Vec<_> = rows.into_iter().map(|(_, row)| row).collect();
@@ -85,7 +86,7 @@ impl Row<'_> {
     fn to_line(&self) -> String {
         let exhibit = self.hunt.exhibit;
         let Some((_, it)) = &self.found else {
-            return format!("{}   no run fails, or not again", exhibit.id);
+            return format!("{}   no reproducible failure found", exhibit.id);
         };
         let [shrinking, needs, all] = it.took.map(|took| took.as_secs_f64());
         let needed = in_words(&it.cause.needed());
@@ -130,9 +131,9 @@ fn summarize(rows: &[Row<'_>]) -> bool {
             .is_some_and(|distance| distance <= DISTANCE_MAX)
     });
     let all = rows.len();
-    say(format_args!("{} of {all} bugs looked into", found.len()));
+    say(format_args!("{} of {all} bugs analyzed", found.len()));
     say(format_args!(
-        "events: {median:.1} times fewer at the median, in {:.1} s at most",
+        "minimization: {median:.1} times fewer events (median); slowest {:.1} s",
         slowest(0)
     ));
     let written = found.iter().filter_map(|(exhibit, it)| {
@@ -141,15 +142,15 @@ fn summarize(rows: &[Row<'_>]) -> bool {
     });
     let written: Vec<_> = written.collect();
     say(format_args!(
-        "events, as times those of cases that were written without it: {}",
+        "size relative to a scenario written directly for the bug: {}",
         written.join(", ")
     ));
     say(format_args!(
-        "needed faults: right for {right}, in {:.1} s at most",
+        "needed faults: correct for {right} bugs; slowest {:.1} s",
         slowest(1)
     ));
     say(format_args!(
-        "where it went wrong: within {DISTANCE_MAX} events of what the bug did for {near}, in {:.1} s at most",
+        "origin: within {DISTANCE_MAX} events of where the bug triggered for {near} bugs; slowest {:.1} s",
         slowest(2)
     ));
     right == all
@@ -163,10 +164,13 @@ pub(super) fn sort(hunts: &[Hunt], failures: u64, seeds_max: u64, jobs: usize) -
     let sorted = Sorted::find(hunts, each, TRAIL_SEEDS, seeds_max, jobs, |found| {
         if shown.elapsed() >= PROGRESS_EVERY {
             shown = Instant::now();
-            eprintln!("{found} of {} failures", each * hunts.len() as u64);
+            eprintln!(
+                "collected {found} of {} failures",
+                each * hunts.len() as u64
+            );
         }
     });
-    say("bugs            what went wrong");
+    say("bug, failures   first violation in the group");
     for (place, group) in sorted.groups.iter().enumerate() {
         let bugs = sorted.bugs_of(place).into_iter();
         let bugs: Vec<_> = bugs.map(|(id, count)| format!("{id} {count}")).collect();
@@ -182,7 +186,7 @@ pub(super) fn sort(hunts: &[Hunt], failures: u64, seeds_max: u64, jobs: usize) -
     }
     let (right, all) = (sorted.right(), sorted.bugs.len());
     say(format_args!(
-        "{right} of {all} failures are in the right group, one for each bug; {:.0} s",
+        "{right} of {all} failures were grouped correctly (one group per bug) in {:.0} s",
         begun.elapsed().as_secs_f64()
     ));
     ExitCode::from(u8::from(right * 100 < all * RIGHT_MIN))

@@ -2,26 +2,28 @@
 
 use crate::record::{Draw, Moment, Record};
 
+const NETWORK: &str = "network";
+
 /// What streams are drawn for, by their number ([`Purpose`](crate::random::Purpose)).
 const PURPOSES: &[&str] = &[
-    "nothing",
-    "the options",
-    "what of the disk survives",
-    "how long the disk takes",
-    "the network",
+    "unused",
+    "cluster options",
+    "disk contents after a power loss",
+    "disk latency",
+    NETWORK,
     "faults",
-    "what a client does",
+    "client behavior",
     "clocks",
-    "the seed of a member",
+    "member seed",
     "audits",
-    "the load",
-    "the plan",
-    "how long a machine is off",
-    "who heals first",
-    "the scenario",
-    "comparisons",
-    "the operator",
-    "ids of requests",
+    "workload",
+    "fault schedule",
+    "restart delay",
+    "healing order",
+    "scenario",
+    "corruption checks",
+    "operator",
+    "request IDs",
     "backups",
 ];
 
@@ -33,13 +35,13 @@ pub(super) fn list(record: &Record, at: Moment, count: usize) -> Result<String, 
         let event = &record.events[draw.after.min(record.events.len() - 1)];
         let share = draw.value as f64 / u64::MAX as f64;
         format!(
-            "draw {number} after event {}: {} = {share:.4}",
+            "choice {number} after event {}: {} = {share:.4}",
             event.number,
             name(record, draw)
         )
     });
     match lines.collect::<Vec<_>>().join("\n") {
-        lines if lines.is_empty() => Err("nothing was left to chance after this event".to_owned()),
+        lines if lines.is_empty() => Err("there are no random choices after this event".to_owned()),
         lines => Ok(lines),
     }
 }
@@ -49,7 +51,7 @@ pub(super) fn name(record: &Record, draw: &Draw) -> String {
     let purpose = usize::try_from(draw.purpose).ok();
     let purpose = purpose
         .and_then(|purpose| PURPOSES.get(purpose))
-        .unwrap_or(&"something");
+        .unwrap_or(&"other");
     let members = &record.members;
     // A link is known by both of its ends (`network.rs`).
     let links = members
@@ -57,10 +59,10 @@ pub(super) fn name(record: &Record, draw: &Draw) -> String {
         .flat_map(|from| members.iter().map(move |to| (from, to)));
     let mut links = links.filter(|(from, to)| from.0.0.rotate_left(32) ^ to.0.0 == draw.node);
     let whom = match (*purpose, links.next()) {
-        ("the network", Some((from, to))) => format!("{} to {}", from.1, to.1),
+        (NETWORK, Some((from, to))) => format!("{} to {}", from.1, to.1),
         _ => draw.node.to_string(),
     };
-    format!("{purpose} ({whom}), number {}", draw.counter)
+    format!("{purpose} ({whom}), sample {}", draw.counter)
 }
 
 /// The draw that is this share of the largest one.

@@ -21,20 +21,21 @@ use crate::run::{SeedReport, run_at_most};
 
 /// What can be asked, on one screen.
 pub const HELP: &str = "\
- go 1234 | go 2.5s | go begin | go end    to an event by its number, to a time, to either end
- next [N] [m1]   back [N] [m1]            so many events on or back, of one member if it is named
- list [N]                                 the events around here
- find TEXT   findback TEXT                to the next or last event that says this
- until COND   since COND                  to where this begins to hold, on or back; COND: m1.term > m2.term and leader.last > 20
-                                          of m1, leader, cluster: term committed applied last durable revision compacted leads runs
- state [m1]                               the members here: role, term, log, checkpoint, revision
- keys [m1]   key KEY   leases   watches   what they hold here, and who waits for what
- changes m1 | key KEY [m1] | lease N      every change of a member, key or lease, with its event
- path entry N | key KEY | request HEX     its way from the client to each disk and back; `path` alone: of the operation here
- why                                      the broken property and the events that show it
- draws [N]                                what was left to chance from here on
- change D VALUE                           run again with draw D coming out as VALUE, from 0 to 1; look at that run
- runs   run N                             the runs so far; go to one
+ go 1234 | go 2.5s | go begin | go end    jump to an event number, a simulated time, or either end of the run
+ next [N] [m1]   back [N] [m1]            step N events forward or backward, optionally counting one member only
+ list [N]                                 show N events before and after the current event
+ find TEXT   findback TEXT                jump to the next or previous event that contains TEXT
+ until COND   since COND                  jump to the next or previous event at which COND becomes true
+                                          example: m1.term > m2.term and leader.last > 20; subjects: m1, leader, cluster
+                                          fields: term committed applied last durable revision compacted leads runs
+ state [m1]                               show each member's role, term, log, checkpoint and revision
+ keys [m1]   key KEY   leases   watches   show keys, leases or open watches at the current event
+ changes m1 | key KEY [m1] | lease N      list every change to a member, key or lease
+ path entry N | key KEY | request HEX     trace it from the client to the disks and back; no argument: the current request
+ why                                      show the violated property and the events that led to it
+ draws [N]                                list the next N random choices
+ change D VALUE                           rerun with random choice D set to VALUE (0 to 1), and switch to the new run
+ runs   run N                             list the runs of this session; switch to run N
  help   quit";
 
 /// A run that was made.
@@ -63,7 +64,7 @@ impl Session {
             runs: Vec::new(),
             present: 0,
         };
-        session.make(Edits::new(), "as the seed has it".to_owned());
+        session.make(Edits::new(), "original".to_owned());
         session
     }
 
@@ -78,7 +79,7 @@ impl Session {
         let (word, rest) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
         let rest = rest.trim();
         if self.record().events.is_empty() {
-            return Err("nothing happened in this run".to_owned());
+            return Err("this run has no events".to_owned());
         }
         match word {
             "help" | "?" => Ok(HELP.to_owned()),
@@ -110,15 +111,15 @@ impl Session {
             "change" => self.change(rest),
             "runs" => Ok(self.list_runs()),
             "run" => {
-                let number = count(wanted(rest, "the number of a run")?, 0)?;
+                let number = count(wanted(rest, "a run number")?, 0)?;
                 let last = self.runs.len() - 1;
                 if number > last {
-                    return Err(format!("there is no run {number}, the last one is {last}"));
+                    return Err(format!("there is no run {number}; the last run is {last}"));
                 }
                 self.present = number;
                 Ok(self.here())
             }
-            _ => Err(format!("`{word}` is no command; `help` shows them")),
+            _ => Err(format!("unknown command `{word}`; type `help` for a list")),
         }
     }
 
@@ -164,7 +165,7 @@ impl Session {
         found.map(|(id, _)| *id).ok_or_else(|| {
             let names: Vec<_> = members.iter().map(|(_, name)| name.as_str()).collect();
             format!(
-                "there is no member `{name}`, there are {}",
+                "unknown member `{name}`; the members are {}",
                 names.join(", ")
             )
         })
@@ -172,9 +173,7 @@ impl Session {
 
     fn go(&mut self, to: &str) -> Result<String, String> {
         let wrong = || {
-            format!(
-                "found `{to}`, expected the number of an event, a time such as 2.5s, `begin` or `end`"
-            )
+            format!("found `{to}`, expected an event number, a time such as 2.5s, `begin` or `end`")
         };
         let record = self.record();
         let moment = match to {
@@ -213,18 +212,19 @@ impl Session {
                 .nth(steps),
             false => (0..self.at()).rev().filter(of).nth(steps),
         };
-        let moment = found.ok_or("there are not so many events")?;
+        let moment = found.ok_or("not enough events in that direction")?;
         Ok(self.go_to(moment))
     }
 
     fn find(&mut self, text: &str, is_on: bool) -> Result<String, String> {
-        let text = wanted(text, "what to look for")?;
+        let text = wanted(text, "the text to search for")?;
         let says = |moment: &Moment| show::event(self.record(), *moment).contains(text);
         let found = match is_on {
             true => (self.at() + 1..self.record().events.len()).find(says),
             false => (0..self.at()).rev().find(says),
         };
-        let moment = found.ok_or_else(|| format!("no event says `{text}`"))?;
+        let moment =
+            found.ok_or_else(|| format!("no event in that direction contains `{text}`"))?;
         Ok(self.go_to(moment))
     }
 
@@ -238,7 +238,7 @@ impl Session {
         };
         let moment = found.ok_or_else(|| {
             let side = if is_on { "after" } else { "before" };
-            format!("it never begins to hold {side} this event")
+            format!("the condition never becomes true {side} this event")
         })?;
         Ok(self.go_to(moment))
     }
@@ -276,7 +276,7 @@ impl Session {
                 for id in members.filter(|id| of.is_none_or(|of| of == *id)) {
                     for (moment, value) in record.changes_of_key(id, key.as_bytes()) {
                         let value = value.map_or_else(
-                            || "is gone".to_owned(),
+                            || "deleted".to_owned(),
                             |kv| {
                                 format!(
                                     "= {} (revision {})",
@@ -293,13 +293,15 @@ impl Session {
                 let lease = words.next().unwrap_or_default();
                 let lease: i64 = lease
                     .parse()
-                    .map_err(|_| format!("found `{lease}`, expected the number of a lease"))?;
+                    .map_err(|_| format!("found `{lease}`, expected a lease ID"))?;
                 for (id, name) in &record.members {
                     let history = record.histories.leases.get(&(*id, lease));
                     for (moment, value) in history.into_iter().flat_map(|history| history.changes())
                     {
-                        let value = value
-                            .map_or_else(|| "ends".to_owned(), |it| format!("lasts {} s", it.ttl));
+                        let value = value.map_or_else(
+                            || "removed".to_owned(),
+                            |it| format!("has TTL {} s", it.ttl),
+                        );
                         lines.push((moment, format!("{name}: lease {lease} {value}")));
                     }
                 }
@@ -313,7 +315,7 @@ impl Session {
             }
         }
         if lines.is_empty() {
-            return Err("it never changes".to_owned());
+            return Err(format!("no changes recorded for `{rest}`"));
         }
         lines.sort();
         let line = |(moment, text): &(Moment, String)| {
@@ -335,7 +337,7 @@ impl Session {
                 let operation = record.operation_at(self.at());
                 Thing::Operation(
                     operation.ok_or(
-                        "this event belongs to no operation; `help` shows what `path` takes",
+                        "this event is not part of a request; use `path entry N`, `path key KEY` or `path request HEX`",
                     )?,
                 )
             }
@@ -347,30 +349,31 @@ impl Session {
                 let terms = record.terms_of(index);
                 let term = terms
                     .last()
-                    .ok_or_else(|| format!("no member ever had an entry {index}"))?;
+                    .ok_or_else(|| format!("no member ever had entry {index}"))?;
                 if let [first, .., last] = terms[..] {
                     let paths = terms.iter().map(|term| {
                         let path = record.path(&Thing::Entry(index, *term));
-                        format!("the one of term {term}:\n{}", self.lines(&path))
+                        format!("entry {index} of term {term}:\n{}", self.lines(&path))
                     });
                     let paths = paths.collect::<Vec<_>>().join("\n");
                     return Ok(format!(
-                        "there were several, of terms {first} to {last}\n{paths}"
+                        "index {index} held different entries in terms {first} to {last}\n{paths}"
                     ));
                 }
                 Thing::Entry(index, *term)
             }
             Some(("key", key)) => Thing::Key(key.trim().as_bytes().to_vec()),
             Some(("request", id)) => {
-                let id = u64::from_str_radix(id.trim(), 16)
-                    .map_err(|_| format!("found `{id}`, expected an id such as 1f"))?;
+                let id = u64::from_str_radix(id.trim(), 16).map_err(|_| {
+                    format!("found `{id}`, expected a hexadecimal request ID such as 1f")
+                })?;
                 let place = record.by_ticket(id);
-                Thing::Operation(place.ok_or_else(|| format!("nobody made the request {id:x}"))?)
+                Thing::Operation(place.ok_or_else(|| format!("no request has the ID {id:x}"))?)
             }
             _ => return Err(format!("found `{rest}`, {expected}")),
         };
         match record.path(&thing) {
-            path if path.is_empty() => Err("nothing ever happened to it".to_owned()),
+            path if path.is_empty() => Err(format!("no events recorded for `{rest}`")),
             path => Ok(self.lines(&path)),
         }
     }
@@ -387,7 +390,7 @@ impl Session {
             .report()
             .failure
             .as_ref()
-            .ok_or("nothing is broken in this run")?;
+            .ok_or("this run passed: no property was violated")?;
         let Evidence {
             rule,
             seen,
@@ -395,14 +398,15 @@ impl Session {
             ..
         } = self.record().evidence(failure);
         Ok(format!(
-            "broken: {rule} ({})\nseen: {seen}\n{}",
+            "anomaly: {} ({})\nproperty: {rule}\nevidence: {seen}\n{}",
+            failure.anomaly(),
             failure.checker,
             self.lines(&moments)
         ))
     }
 
     fn change(&mut self, rest: &str) -> Result<String, String> {
-        let expected = "expected the number of a draw as `draws` shows it, and a value from 0 to 1";
+        let expected = "expected a choice number from `draws` and a value from 0 to 1";
         let (number, value) = rest.split_once(char::is_whitespace).ok_or(expected)?;
         let number: usize = number
             .parse()
@@ -418,7 +422,7 @@ impl Session {
             .record()
             .draws
             .get(number)
-            .ok_or_else(|| format!("there is no draw {number}"))?;
+            .ok_or_else(|| format!("there is no random choice {number}; `draws` lists them"))?;
         let decision = Decision {
             purpose: draw.purpose,
             node: draw.node,
@@ -442,8 +446,8 @@ impl Session {
         let line = |(number, made): (usize, &Made)| {
             let mark = if number == self.present { ">" } else { " " };
             let verdict = match &made.report.failure {
-                Some(failure) => format!("fails: {}", failure.checker),
-                None => "holds".to_owned(),
+                Some(failure) => format!("failed: {} ({})", failure.anomaly(), failure.checker),
+                None => "passed".to_owned(),
             };
             let events = made.record.events.len();
             format!(

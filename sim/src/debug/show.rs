@@ -10,14 +10,7 @@ use crate::record::{Moment, Record};
 
 /// An event on a line.
 pub(super) fn event(record: &Record, moment: Moment) -> String {
-    let event = &record.events[moment];
-    format!(
-        "{:>8} {:>11.6}  {:<10} {}",
-        event.number,
-        event.at_ns as f64 / 1e9,
-        record.place(event.place),
-        record.tell(moment)
-    )
+    record.event_line(moment)
 }
 
 /// The events around a moment, which has a mark.
@@ -35,23 +28,23 @@ pub(super) fn around(record: &Record, at: Moment, count: usize) -> String {
 pub(super) fn member(record: &Record, id: MemberId, state: Option<&MemberState>) -> String {
     let name = record.name(id);
     let Some(state) = state else {
-        return format!("{name}: has no process");
+        return format!("{name}: not running");
     };
     let somebody =
-        |id: Option<MemberId>| id.map_or_else(|| "nobody".to_owned(), |id| record.name(id));
+        |id: Option<MemberId>| id.map_or_else(|| "none".to_owned(), |id| record.name(id));
     let role = match (state.leads, state.is_learner, state.leader) {
-        (true, ..) => "leads".to_owned(),
-        (_, true, leader) => format!("learns from {}", somebody(leader)),
-        (.., Some(leader)) => format!("follows {}", record.name(leader)),
-        _ => "knows no leader".to_owned(),
+        (true, ..) => "leader".to_owned(),
+        (_, true, leader) => format!("learner (leader: {})", somebody(leader)),
+        (.., Some(leader)) => format!("follower of {}", record.name(leader)),
+        _ => "no known leader".to_owned(),
     };
     let compacted = match state.compacted {
         ..0 => String::new(),
-        revision => format!(", compacted {revision}"),
+        revision => format!(", compact revision {revision}"),
     };
     format!(
-        "{name}: {role} in term {}, vote on disk for {}; log to {}, on disk to {}; committed {}, applied {}, checkpoint at \
-         {}; revision {}{compacted}; {} voters",
+        "{name}: {role} in term {}, persisted vote: {}; log indexes: last {}, durable {}, committed {}, applied {}, \
+         checkpoint {}; revision {}{compacted}; {} voters",
         state.term,
         somebody(state.vote),
         state.last,
@@ -81,7 +74,7 @@ pub(super) fn keys(
             };
             writeln!(
                 text,
-                "{}  {} = {}  (created {}, changed {}, version {}{lease})",
+                "{}  {} = {}  (create revision {}, mod revision {}, version {}{lease})",
                 record.name(*member),
                 short(name),
                 short(&kv.value),
@@ -102,7 +95,7 @@ pub(super) fn leases(record: &Record, at: Moment) -> String {
         if let Some(lease) = history.at(at) {
             let left = match lease.remaining_ttl {
                 0 => String::new(),
-                left => format!(", {left} s left when last noted"),
+                left => format!(", {left} s left at the last lease checkpoint"),
             };
             let mut keys = record
                 .histories
@@ -115,7 +108,7 @@ pub(super) fn leases(record: &Record, at: Moment) -> String {
             let keys = keys.by_ref().collect::<Vec<_>>().join(", ");
             writeln!(
                 text,
-                "{}  lease {id}: {} s{left}; keys: {keys}",
+                "{}  lease {id}: TTL {} s{left}; keys: {keys}",
                 record.name(*member),
                 lease.ttl
             )

@@ -59,11 +59,11 @@ fn a_key_is_followed_from_the_client_to_every_member() {
         .answer(&format!("path request {:x}", operation.ticket.unwrap()))
         .unwrap();
     for step in [
-        "asks m",
-        "wants to write",
-        "has written",
-        "answers client",
-        "hears of",
+        "sends a request to m",
+        "queues WAL write",
+        "completes WAL writes",
+        "responds to client",
+        "gets a response",
     ] {
         assert!(path.contains(step), "no `{step}` in\n{path}");
     }
@@ -97,7 +97,7 @@ fn a_decision_that_is_changed_makes_another_run_from_there_on() {
     let (before, hash) = (texts(&session), session.report().hash);
     let answer = session.answer(&format!("change {number} {other}")).unwrap();
     assert!(
-        answer.contains(">run 1: run 0 with what a client does"),
+        answer.contains(">run 1: run 0 with client behavior"),
         "{answer}"
     );
     assert_ne!(session.report().hash, hash);
@@ -117,10 +117,10 @@ fn what_makes_no_sense_is_refused_in_a_line() {
     let mut session = session();
     let at = session.at();
     for (command, says) in [
-        ("fly", "`fly` is no command"),
-        ("go nowhere", "expected the number of an event"),
-        ("go -3s", "expected the number of an event"),
-        ("state m9", "there are m1, m2, m3"),
+        ("fly", "unknown command `fly`"),
+        ("go nowhere", "expected an event number"),
+        ("go -3s", "expected an event number"),
+        ("state m9", "the members are m1, m2, m3"),
         ("until m9.term > 3", "found `m9`"),
         ("until m1.term >", "found the end of the condition"),
         ("until it's", "found"),
@@ -128,8 +128,8 @@ fn what_makes_no_sense_is_refused_in_a_line() {
         ("path entry 99999999", "no member ever had"),
         ("change 0 7", "a value from 0 to 1"),
         ("run 5", "there is no run 5"),
-        ("next 99999999", "not so many"),
-        ("why", "nothing is broken"),
+        ("next 99999999", "not enough events"),
+        ("why", "no property was violated"),
     ] {
         let error = session.answer(command).unwrap_err();
         assert!(

@@ -13,8 +13,7 @@ use std::path::Path;
 
 use serde_json::json;
 
-use crate::cause::Origin;
-use crate::check::places::decided_in;
+use crate::cause::{Headline, Origin, list_faults};
 use crate::evidence::Evidence;
 use crate::record::Record;
 use crate::run::Failure;
@@ -91,6 +90,28 @@ pub struct Other<'a> {
 
 /// The page as a file has it.
 pub fn html(page: &Page<'_>) -> String {
+    render(page, default_headline(page).as_ref())
+}
+
+/// The headline of a failed run, from the findings in the page itself.
+fn default_headline(page: &Page<'_>) -> Option<Headline> {
+    let mut headline = Headline::new(page.failure?, page.record, page.command);
+    let Findings { origin, faults, .. } = &page.findings;
+    let needed = faults.iter().filter(|it| it.need != Need::NotNeeded);
+    let names: Vec<_> = needed.map(|it| it.name.as_str()).collect();
+    if !names.is_empty() {
+        let is_ordered = faults.iter().any(|it| it.need == Need::InThisOrder);
+        headline.faults = list_faults(&names, is_ordered);
+    } else if !faults.is_empty() {
+        headline.faults = "none of the faults listed below".to_owned();
+    }
+    Some(match origin {
+        Some(origin) => headline.with_origin(origin),
+        None => headline,
+    })
+}
+
+fn render(page: &Page<'_>, headline: Option<&Headline>) -> String {
     let evidence = page.failure.map(|failure| page.record.evidence(failure));
     let Evidence {
         rule,
@@ -131,12 +152,14 @@ pub fn html(page: &Page<'_>) -> String {
         };
         json!({"name": fault.name, "need": need})
     });
-    let verdict = page.failure.map(|failure| {
+    let verdict = page.failure.zip(headline).map(|(failure, headline)| {
         json!({
+            "anomaly": headline.anomaly,
+            "faults": headline.faults,
+            "hint": headline.hint,
             "property": failure.checker,
             "rule": rule,
             "seen": seen,
-            "places": decided_in(&origin.map_or(failure, |(it, _)| &it.damage).checker),
             "origin": origin.map(|(it, moment)| json!({"text": it.sentence(page.record), "event": find(&moment)})),
             "evidence": moments.iter().filter_map(find).collect::<Vec<_>>(),
             "members": members.iter().map(|it| page.record.name(*it)).collect::<Vec<_>>(),
@@ -158,16 +181,25 @@ pub fn html(page: &Page<'_>) -> String {
         "<!doctype html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\">\n\
          <meta http-equiv=\"Content-Security-Policy\" content=\"{POLICY}\">\n\
          <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\n\
-         <title>Quorate: a simulated run</title>\n<style>\n{LOOK}\n{STYLE}</style>\n</head>\n<body>\n\
-         <noscript>This page draws a run with JavaScript, all of which is in this file.</noscript>\n\
+         <title>Quorate simulation report</title>\n<style>\n{LOOK}\n{STYLE}</style>\n</head>\n<body>\n\
+         <noscript>This report needs JavaScript. It is self-contained and loads nothing from the network.</noscript>\n\
          <script type=\"application/json\" id=\"data\">{data}</script>\n<script>\n{SCRIPT}</script>\n</body>\n</html>\n"
     )
 }
 
 /// Writes the page to a file; what was there before is replaced at once, so that no browser opens a half of it.
 pub fn write(path: &Path, page: &Page<'_>) -> io::Result<()> {
+    replace_file(path, &html(page))
+}
+
+/// Like [`write()`], but starts the report of a failed run with the given headline.
+pub fn write_with_headline(path: &Path, page: &Page<'_>, headline: &Headline) -> io::Result<()> {
+    replace_file(path, &render(page, Some(headline)))
+}
+
+fn replace_file(path: &Path, html: &str) -> io::Result<()> {
     let mut beside = path.as_os_str().to_owned();
     beside.push(".new");
-    std::fs::write(&beside, html(page))?;
+    std::fs::write(&beside, html)?;
     std::fs::rename(&beside, path)
 }

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_core::types::MemberId;
 use serde_json::{Value, json};
 
+use crate::cause::fault_label;
 use crate::record::words::{Span, short};
 use crate::record::{Fate, Moment, Place, Record, What};
 
@@ -82,7 +83,7 @@ pub(super) fn tell(record: &Record, chosen: &[Moment]) -> Value {
             let (kind, about) = kind(&event.what);
             let text = match event.what {
                 // What was seen stands on top of the page.
-                What::Breaks(..) => "here it shows".to_owned(),
+                What::Breaks(..) => "violation detected".to_owned(),
                 _ => record.tell(moment),
             };
             let text = texts.place(text);
@@ -270,7 +271,7 @@ fn spans(record: &Record, lanes: &Lanes) -> Vec<Value> {
             }
             What::FaultEnds(number) => {
                 if let Some((lane, kind, from)) = faults.remove(&number) {
-                    spans.push(json!([lane, "fault", from, at_us, kind]));
+                    spans.push(json!([lane, "fault", from, at_us, fault_label(kind)]));
                 }
             }
             _ => {}
@@ -282,7 +283,7 @@ fn spans(record: &Record, lanes: &Lanes) -> Vec<Value> {
         } else {
             from
         };
-        spans.push(json!([lane, "fault", from, until, kind]));
+        spans.push(json!([lane, "fault", from, until, fault_label(kind)]));
     }
     spans
 }
@@ -297,7 +298,7 @@ fn lives(record: &Record, member: MemberId, end_us: u64) -> Vec<Life> {
     let mut led: Option<(u64, u64)> = None;
     let end_lead = |spans: &mut Vec<Life>, led: &mut Option<(u64, u64)>, at_us| {
         if let Some((from, term)) = led.take() {
-            spans.push(("leads", from, at_us, format!("leads in term {term}")));
+            spans.push(("leads", from, at_us, format!("leader in term {term}")));
         }
     };
     for event in record
@@ -321,7 +322,7 @@ fn lives(record: &Record, member: MemberId, end_us: u64) -> Vec<Life> {
             }
             What::Happens("restarts" | "is founded", _) => {
                 if let Some(from) = off.take() {
-                    spans.push(("off", from, at_us, "off".to_owned()));
+                    spans.push(("off", from, at_us, "down".to_owned()));
                 }
                 true
             }
@@ -338,11 +339,11 @@ fn lives(record: &Record, member: MemberId, end_us: u64) -> Vec<Life> {
             _ => false,
         };
         if acts && let Some(from) = still.take() {
-            spans.push(("still", from, at_us, "stands still".to_owned()));
+            spans.push(("still", from, at_us, "paused".to_owned()));
         }
     }
     end_lead(&mut spans, &mut led, end_us);
-    let open = [(off, "off", "off"), (still, "still", "stands still")];
+    let open = [(off, "off", "down"), (still, "still", "paused")];
     for (from, kind, words) in open {
         spans.extend(from.map(|from| (kind, from, end_us, words.to_owned())));
     }

@@ -28,7 +28,10 @@ fn a_long_run_fits_on_a_page() {
         "it shows {} events",
         choose::EVENTS_MAX
     );
-    assert!(page.contains("an acknowledged write is on the disks of a quorum"));
+    let property = failure.property().expect("a known property");
+    assert!(page.contains(property.description()));
+    let anomaly = format!("\"anomaly\":\"{} (durable.ack)\"", property.anomaly());
+    assert!(page.contains(&anomaly));
 }
 
 #[test]

@@ -14,6 +14,7 @@
 
 mod gather;
 pub mod history;
+mod notes;
 pub mod path;
 mod plain;
 mod tell;
@@ -376,8 +377,8 @@ impl Record {
             Place::Member(member) => self.name(member),
             Place::Client(number) => format!("client {number}"),
             Place::Watcher(number) => format!("watcher {number}"),
-            Place::Judge => "the judge".to_owned(),
-            Place::Operator => "the operator".to_owned(),
+            Place::Judge => "checker".to_owned(),
+            Place::Operator => "operator".to_owned(),
             Place::Everywhere => "all".to_owned(),
         }
     }

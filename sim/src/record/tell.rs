@@ -3,12 +3,26 @@
 use quorate_core::types::MemberId;
 use quorate_proto::raftpb::MessageType;
 
+use super::notes::note;
 use super::{Entries, Message, Moment, Record, What, words};
+use crate::cause::fault_label;
 
 /// So many entries are told one by one.
 const ENTRIES_MAX: usize = 8;
 
 impl Record {
+    /// An event as one line: its number, its time in seconds, where it happened, and what it was.
+    pub(crate) fn event_line(&self, moment: Moment) -> String {
+        let event = &self.events[moment];
+        format!(
+            "{:>8} {:>11.6}  {:<10} {}",
+            event.number,
+            event.at_ns as f64 / 1e9,
+            self.place(event.place),
+            self.tell(moment)
+        )
+    }
+
     /// What happens at a moment, in a few words, without where and when.
     pub fn tell(&self, moment: Moment) -> String {
         let Some(event) = self.events.get(moment) else {
@@ -21,7 +35,7 @@ impl Record {
                 let lost = message.lost.filter(|_| message.arrived.is_empty());
                 let lost = lost.map_or_else(String::new, |reason| format!(" ({reason})"));
                 format!(
-                    "tells {}: {}{lost}",
+                    "sends to {}: {}{lost}",
                     self.name(message.to),
                     self.message(message)
                 )
@@ -29,7 +43,11 @@ impl Record {
             What::Hears(place) => {
                 let message = &self.messages[*place];
                 let misses = !message.arrived.contains(&moment);
-                let verb = if misses { "misses" } else { "hears" };
+                let verb = if misses {
+                    "does not receive"
+                } else {
+                    "receives"
+                };
                 let (from, content) = (self.name(message.from), self.message(message));
                 format!("{verb} from {from}: {content}")
             }
@@ -40,46 +58,50 @@ impl Record {
                 }
                 if let Some((term, vote, commit)) = write.hard_state {
                     parts.push(match vote {
-                        0 => format!("that it is in term {term}, committed {commit}"),
+                        0 => format!("term {term}, commit index {commit}"),
                         vote => format!(
-                            "that it is in term {term}, voted for {}, committed {commit}",
+                            "term {term}, vote for {}, commit index {commit}",
                             self.name(MemberId(vote))
                         ),
                     });
                 }
                 if parts.is_empty() {
-                    parts.push("nothing but a mark".to_owned());
+                    parts.push("no entries and no hard state".to_owned());
                 }
                 let sync = if write.must_sync {
                     ""
                 } else {
-                    ", without a sync"
+                    ", without fsync"
                 };
                 format!(
-                    "wants to write {}{sync} (write {})",
-                    parts.join(", "),
-                    write.number
+                    "queues WAL write {}: {}{sync}",
+                    write.number,
+                    parts.join(", ")
                 )
             }
-            What::Written(number) => format!("has written up to write {number}"),
+            What::Written(number) => format!("completes WAL writes up to {number}"),
             What::Moves(position) => {
-                let verb = if position.leads { "leads" } else { "is" };
+                let verb = if position.leads { "is leader" } else { "is" };
                 let (term, committed, applied) =
                     (position.term, position.committed, position.applied);
-                format!("{verb} in term {term}; committed {committed}, applied {applied}")
+                format!("{verb} in term {term}, commit index {committed}, applied index {applied}")
             }
             What::Begins(place) => {
                 let operation = operation(place);
                 match operation.member {
                     // Seen from outside: the member is known by its answer.
-                    MemberId(0) => format!("asks for {}", operation.text),
-                    member => format!("asks {}: {}", self.name(member), operation.text),
+                    MemberId(0) => format!("sends a request: {}", operation.text),
+                    member => format!(
+                        "sends a request to {}: {}",
+                        self.name(member),
+                        operation.text
+                    ),
                 }
             }
             What::Asked(place) => {
                 let operation = operation(place);
                 format!(
-                    "is asked by {}: {}",
+                    "receives a request from {}: {}",
                     self.place(operation.by),
                     operation.text
                 )
@@ -88,7 +110,7 @@ impl Record {
                 let operation = operation(place);
                 let said = operation.said.as_deref().unwrap_or_default();
                 format!(
-                    "answers {}: {} → {said}",
+                    "responds to {}: {} → {said}",
                     self.place(operation.by),
                     operation.text
                 )
@@ -96,23 +118,19 @@ impl Record {
             What::Ends(place) => {
                 let operation = operation(place);
                 match &operation.answer {
-                    Some(answer) => format!("hears of {}: {answer}", operation.text),
-                    None => format!("never hears what became of {}", operation.text),
+                    Some(answer) => format!("gets a response: {} → {answer}", operation.text),
+                    None => format!("gets no result for {}", operation.text),
                 }
             }
-            What::Told(told) => format!("is told: {}", told.text),
-            What::FaultBegins(_, kind) => format!("fault: {kind}"),
-            What::FaultEnds(_) => "the fault is over".to_owned(),
-            What::Breaks(_, seen) => format!("here it shows: {}", self.plain(seen)),
+            What::Told(told) => format!("receives: {}", told.text),
+            What::FaultBegins(_, kind) => format!("fault starts: {}", fault_label(kind)),
+            What::FaultEnds(_) => "fault ends".to_owned(),
+            What::Breaks(_, seen) => format!("violation detected: {}", self.plain(seen)),
             What::Remarks(text) => format!("“{text}”"),
-            What::Happens("restarts", last @ 1..) => {
-                format!("restarts, with a log up to entry {last}")
-            }
-            What::Happens("is watched", next @ 1..) => {
-                format!("is watched from revision {next} on")
-            }
-            What::Happens(kind, 0) => (*kind).to_owned(),
-            What::Happens(kind, detail) => format!("{kind} ({detail})"),
+            What::Happens(kind, detail) => match note(kind, *detail) {
+                (what, details) if details.is_empty() => what.to_owned(),
+                (what, details) => format!("{what} ({details})"),
+            },
         }
     }
 
@@ -146,40 +164,36 @@ impl Record {
             ..
         } = message;
         let vote = |kind: &str| match message.rejects {
-            true => format!("no {kind} in term {term}"),
-            false => format!("you have my {kind} in term {term}"),
+            true => format!("{kind} rejected, term {term}"),
+            false => format!("{kind} granted, term {term}"),
         };
         match message.kind {
             MessageType::MsgApp if message.entries.is_empty() => {
-                format!("nothing to append after {index}, committed is {commit}, term {term}")
+                format!("empty append after index {index}, commit index {commit}, term {term}")
             }
             MessageType::MsgApp => {
-                format!(
-                    "append {} after {index}, committed is {commit}",
-                    message.entries
-                )
+                let entries = &message.entries;
+                format!("append {entries} after index {index}, commit index {commit}")
             }
             MessageType::MsgAppResp if message.rejects => {
-                format!("I do not have entry {index}, term {term}")
+                format!("append rejected at index {index}, term {term}")
             }
-            MessageType::MsgAppResp => format!("I have everything up to {index}, term {term}"),
-            MessageType::MsgVote => {
-                format!(
-                    "vote for me in term {term}, my log ends at {index} of term {}",
-                    message.log_term
-                )
-            }
-            MessageType::MsgPreVote => format!("would you vote for me in term {term}?"),
+            MessageType::MsgAppResp => format!("append accepted up to index {index}, term {term}"),
+            MessageType::MsgVote => format!(
+                "vote request for term {term}, last entry {index} of term {}",
+                message.log_term
+            ),
+            MessageType::MsgPreVote => format!("pre-vote request for term {term}"),
             MessageType::MsgVoteResp => vote("vote"),
-            MessageType::MsgPreVoteResp => vote("promise of a vote"),
-            MessageType::MsgHeartbeat => format!("I lead in term {term}, committed is {commit}"),
-            MessageType::MsgHeartbeatResp => format!("I follow in term {term}"),
-            MessageType::MsgSnap => format!("a snapshot at {index}, term {term}"),
-            MessageType::MsgProp => "propose this for me".to_owned(),
-            MessageType::MsgReadIndex => "may I read?".to_owned(),
-            MessageType::MsgReadIndexResp => format!("you may read at {index}"),
-            MessageType::MsgTransferLeader => "hand leadership over".to_owned(),
-            MessageType::MsgTimeoutNow => format!("campaign at once, term {term}"),
+            MessageType::MsgPreVoteResp => vote("pre-vote"),
+            MessageType::MsgHeartbeat => format!("heartbeat, term {term}, commit index {commit}"),
+            MessageType::MsgHeartbeatResp => format!("heartbeat response, term {term}"),
+            MessageType::MsgSnap => format!("snapshot at index {index}, term {term}"),
+            MessageType::MsgProp => "forwarded proposal".to_owned(),
+            MessageType::MsgReadIndex => "read index request".to_owned(),
+            MessageType::MsgReadIndexResp => format!("read index response, index {index}"),
+            MessageType::MsgTransferLeader => "leadership transfer request".to_owned(),
+            MessageType::MsgTimeoutNow => format!("TimeoutNow (start an election), term {term}"),
             kind => format!("{} term {term} index {index}", kind.as_str_name()),
         }
     }

@@ -13,6 +13,7 @@ use quorate_proto::etcdserverpb::response_op;
 use quorate_proto::raftpb::{self, ConfChange, ConfChangeType, EntryType};
 
 use super::Entry;
+pub(crate) use super::notes::note;
 
 /// Values are shown up to this length.
 const CHARACTERS_MAX: usize = 32;
@@ -47,7 +48,7 @@ impl fmt::Display for Span {
         match &self.end[..] {
             [] => write!(f, "{first}"),
             [0] if self.first == [0] => write!(f, "all keys"),
-            [0] => write!(f, "{first} and all after it"),
+            [0] => write!(f, "all keys from {first}"),
             end => write!(f, "{first} up to {}", String::from_utf8_lossy(end)),
         }
     }
@@ -82,14 +83,14 @@ pub fn entry(entry: &raftpb::Entry) -> Entry {
     if entry.kind() != Ok(EntryType::EntryNormal) {
         return nothing(match ConfChange::decode(data) {
             Ok(change) => members_change(&change),
-            Err(_) => "a change of the members that cannot be read".to_owned(),
+            Err(_) => "undecodable membership change".to_owned(),
         });
     }
     if data.is_empty() {
-        return nothing("a leader begins its term".to_owned());
+        return nothing("no-op of a new leader".to_owned());
     }
     let Ok(request) = pb::InternalRaftRequest::decode(data) else {
-        return nothing("a request that cannot be read".to_owned());
+        return nothing("undecodable request".to_owned());
     };
     let Told { text, keys } = proposal(&request);
     let id = request
@@ -101,10 +102,10 @@ pub fn entry(entry: &raftpb::Entry) -> Entry {
 
 fn members_change(change: &ConfChange) -> String {
     let what = match ConfChangeType::try_from(change.r#type) {
-        Ok(ConfChangeType::ConfChangeAddNode) => "add the voter",
-        Ok(ConfChangeType::ConfChangeAddLearnerNode) => "add the learner",
-        Ok(ConfChangeType::ConfChangeRemoveNode) => "remove the member",
-        _ => "update the member",
+        Ok(ConfChangeType::ConfChangeAddNode) => "add voter",
+        Ok(ConfChangeType::ConfChangeAddLearnerNode) => "add learner",
+        Ok(ConfChangeType::ConfChangeRemoveNode) => "remove member",
+        _ => "update member",
     };
     format!("{what} {:x}", change.node_id)
 }
@@ -127,19 +128,22 @@ pub fn proposal(request: &pb::InternalRaftRequest) -> Told {
     } else if let Some(it) = &request.lease_revoke {
         format!("revoke lease {}", it.id)
     } else if let Some(it) = &request.cluster_version_set {
-        format!("the cluster has version {}", it.ver)
+        format!("set cluster version {}", it.ver)
     } else if let Some(it) = &request.cluster_member_attr_set {
         let name = it.member_attributes.as_ref().map(|it| it.name.clone());
         format!(
-            "member {:x} is called {}",
+            "publish member {:x} as {}",
             it.member_id,
             name.unwrap_or_default()
         )
     } else {
-        // Without what is not set.
+        // The message type of the one field that is set, such as `AuthUserAdd`.
         let all = format!("{request:?}");
-        let (_, set) = all.split_once("Some(").unwrap_or_default();
-        short(set.as_bytes())
+        let mut set = all.split("Some(").skip(1);
+        let set = set.find(|it| !it.starts_with("RequestHeader"));
+        let name = set.and_then(|it| it.split(|c: char| !c.is_alphanumeric()).next());
+        name.unwrap_or("empty request")
+            .replace("Request", " request")
     };
     Told {
         text,
@@ -178,7 +182,7 @@ pub fn range(range: &pb::RangeRequest) -> Told {
     };
     let limit = match range.limit {
         0 => String::new(),
-        limit => format!(", {limit} at most"),
+        limit => format!(", limit {limit}"),
     };
     Told {
         text: format!("get {span}{at}{limit}"),
@@ -213,8 +217,8 @@ pub fn txn(txn: &pb::TxnRequest) -> Told {
     };
     let success = operations(&txn.success);
     let text = match conditions.is_empty() {
-        true if txn.success.is_empty() => "an empty transaction".to_owned(),
-        true => format!("in one: {success}"),
+        true if txn.success.is_empty() => "empty txn".to_owned(),
+        true => format!("txn: {success}"),
         false => {
             let failure = operations(&txn.failure);
             format!(
@@ -252,17 +256,17 @@ pub fn response(response: &Response) -> String {
         format!("revision {revision}")
     };
     match response {
-        Response::Put(it) => format!("done at {}", at(&it.header)),
+        Response::Put(it) => format!("OK at {}", at(&it.header)),
         Response::DeleteRange(it) => format!("{} deleted at {}", it.deleted, at(&it.header)),
         Response::Txn(it) => transaction(it),
         Response::Compact(it) => format!("compacted, {}", at(&it.header)),
-        Response::LeaseGrant(it) => format!("lease {} lasts {} s", it.id, it.ttl),
+        Response::LeaseGrant(it) => format!("lease {} granted, TTL {} s", it.id, it.ttl),
         Response::LeaseRevoke(it) => format!("revoked at {}", at(&it.header)),
-        Response::LeaseRenewed { ttl: 0 } => "there is no such lease".to_owned(),
-        Response::LeaseRenewed { ttl } => format!("lasts {ttl} s again"),
+        Response::LeaseRenewed { ttl: 0 } => "lease not found".to_owned(),
+        Response::LeaseRenewed { ttl } => format!("renewed, TTL {ttl} s"),
         Response::LeaseTimeToLive(it) => {
             format!(
-                "lease {} has {} s of {} left",
+                "lease {} has {} s of {} s left",
                 it.id, it.ttl, it.granted_ttl
             )
         }
@@ -270,9 +274,22 @@ pub fn response(response: &Response) -> String {
             let ids: Vec<_> = it.leases.iter().map(|it| it.id.to_string()).collect();
             format!("leases {}", ids.join(", "))
         }
-        Response::ReadReady => "the read may go on".to_owned(),
-        Response::Image(job) => format!("an image at index {}", job.index().0),
-        rest => short(format!("{rest:?}").as_bytes()),
+        Response::ReadReady => "read index confirmed".to_owned(),
+        Response::Image(job) => format!("snapshot at index {}", job.index().0),
+        Response::Checkpointed(index) => format!("checkpoint written at index {}", index.0),
+        Response::LeaderTransferred(to) => format!("leadership transferred to {:x}", to.0),
+        Response::Members(members) => format!("{} members", members.len()),
+        Response::Alarm(it) => format!("{} alarms", it.alarms.len()),
+        Response::AuthChanged(_) => "auth change applied".to_owned(),
+        Response::AuthStatus(it) if it.enabled => "auth is enabled".to_owned(),
+        Response::AuthStatus(_) => "auth is disabled".to_owned(),
+        Response::Authenticate(_) => "authenticated".to_owned(),
+        Response::UserGet(it) => format!("user with {} roles", it.roles.len()),
+        Response::UserList(it) => format!("{} users", it.users.len()),
+        Response::RoleGet(it) => format!("role with {} permissions", it.perm.len()),
+        Response::RoleList(it) => format!("{} roles", it.roles.len()),
+        Response::Permitted => "permitted".to_owned(),
+        Response::Done => "OK".to_owned(),
     }
 }
 
@@ -291,7 +308,7 @@ fn transaction(response: &pb::TxnResponse) -> String {
         true => String::new(),
         false => format!(": {}", reads.join(", ")),
     };
-    format!("`{branch}` at revision {revision}{reads}")
+    format!("`{branch}` branch at revision {revision}{reads}")
 }
 
 /// What a read has found.
@@ -310,7 +327,7 @@ pub fn found(response: &pb::RangeResponse) -> String {
         pairs.push(format!("{} more", response.kvs.len() - pairs.len()));
     }
     match (pairs.is_empty(), response.count) {
-        (true, 0) => format!("nothing, at revision {revision}"),
+        (true, 0) => format!("no keys, at revision {revision}"),
         (true, count) => format!("{count} keys, at revision {revision}"),
         _ => format!("{}, at revision {revision}", pairs.join(", ")),
     }
@@ -320,11 +337,11 @@ pub fn found(response: &pb::RangeResponse) -> String {
 pub fn watch(response: &pb::WatchResponse) -> Told {
     let revision = response.header.as_ref().map_or(0, |header| header.revision);
     let text = if response.canceled {
-        format!("cancelled, compacted is {}", response.compact_revision)
+        format!("canceled, compact revision {}", response.compact_revision)
     } else if response.created {
-        format!("begins at revision {revision}")
+        format!("created at revision {revision}")
     } else if response.events.is_empty() {
-        format!("nothing new up to revision {revision}")
+        format!("progress notification at revision {revision}")
     } else {
         let events = response.events.iter().take(4).filter_map(|event| {
             let kv = event.kv.as_ref()?;

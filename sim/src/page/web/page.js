@@ -64,16 +64,16 @@
     h: "messages",
     w: "disk",
     y: "disk",
-    p: "terms and positions",
-    b: "operations",
-    a: "operations",
-    r: "operations",
-    e: "operations",
+    p: "Raft state",
+    b: "requests",
+    a: "requests",
+    r: "requests",
+    e: "requests",
     t: "watches",
     f: "faults",
     g: "faults",
     n: "faults",
-    m: "remarks",
+    m: "notes",
     x: "violation"
   };
   var at = (run2, event) => run2.events[event][0];
@@ -186,23 +186,23 @@
     const members = run2.lanes.flatMap(([name2, kind2], lane2) => kind2 === "member" ? [{ name: name2, lane: lane2 }] : []);
     const now = last(run2.states, event, (row) => String(row[1]));
     const before = last(run2.states, event - 1, (row) => String(row[1]));
-    const name = (lane2) => lane2 === null ? "nobody" : run2.lanes[lane2]?.[0] ?? "?";
+    const name = (lane2) => lane2 === null ? "none" : run2.lanes[lane2]?.[0] ?? "?";
     const role = (state) => {
-      if (state[3] & 1) return "leads";
-      if (state[3] & 2) return "learns";
-      return state[2] === null ? "knows no leader" : `follows ${name(state[2])}`;
+      if (state[3] & 1) return "leader";
+      if (state[3] & 2) return "learner";
+      return state[2] === null ? "no known leader" : `follower of ${name(state[2])}`;
     };
     const columns = [
       ["Role", role],
       ["Term", (state) => String(state[0])],
-      ["Vote on disk", (state) => name(state[1])],
-      ["Committed", (state) => String(state[4])],
-      ["Applied", (state) => String(state[5])],
-      ["Log to", (state) => String(state[6])],
-      ["On disk to", (state) => String(state[7])],
-      ["Checkpoint", (state) => String(state[8])],
+      ["Persisted vote", (state) => name(state[1])],
+      ["Commit index", (state) => String(state[4])],
+      ["Applied index", (state) => String(state[5])],
+      ["Last index", (state) => String(state[6])],
+      ["Durable index", (state) => String(state[7])],
+      ["Checkpoint index", (state) => String(state[8])],
       ["Revision", (state) => String(state[9])],
-      ["Compacted", (state) => state[10] < 0 ? "never" : String(state[10])]
+      ["Compact revision", (state) => state[10] < 0 ? "none" : String(state[10])]
     ];
     const cell = ([value, isNew]) => h("td", { class: isNew ? "new" : void 0 }, value);
     const rows = members.map(({ name: name2, lane: lane2 }) => {
@@ -213,7 +213,7 @@
         "tr",
         {},
         h("th", { scope: "row" }, name2),
-        cells ? cells.map(cell) : h("td", { colspan: columns.length, class: "muted" }, "has no process")
+        cells ? cells.map(cell) : h("td", { colspan: columns.length, class: "muted" }, "not running")
       );
     });
     const titles = columns.map(([title]) => h("th", { scope: "col" }, title));
@@ -253,7 +253,7 @@
       h(
         "summary",
         {},
-        `Keys: ${there.length}, ${different ? `${different} of which differ between members` : "the same on all members"}`
+        `Keys: ${there.length}, ${different ? `${different} differing between members` : "identical on all members"}`
       ),
       h(
         "div",
@@ -266,11 +266,11 @@
     const found = [];
     const sent = message(run2, event);
     if (sent) {
-      found.push(["Where it was sent", sent[2]]);
-      for (const arrived of sent[3]) found.push(["Where it arrives", arrived]);
+      found.push(["Go to send", sent[2]]);
+      for (const arrived of sent[3]) found.push(["Go to delivery", arrived]);
     }
     const asked = operation(run2, event);
-    const names = ["The call", "At the member", "The member's answer", "What the client hears"];
+    const names = ["Request sent", "Request received", "Response sent", "Result at the client"];
     asked?.[6].forEach((moment, place) => {
       found.push([names[place], moment]);
     });
@@ -287,7 +287,7 @@
     fill(
       into,
       h("h2", {}, who(run2, event), " ", quoted(text(run2, event))),
-      h("p", { class: "muted" }, `${seconds(at(run2, event))}, event ${number} of the trace`),
+      h("p", { class: "muted" }, `${seconds(at(run2, event))}, trace event ${number}`),
       h("p", {}, links(run2, event, go)),
       most.length > 0 && h(
         "ul",
@@ -295,16 +295,16 @@
         most.map(([index, term, words2]) => h("li", {}, `${index} (term ${term}): `, quoted(run2.texts[words2]))),
         spoken.length > most.length && h("li", {}, `and ${spoken.length - most.length} more`)
       ),
-      h("h3", {}, "The members right after it"),
+      h("h3", {}, "Member state after this event"),
       stateTable(run2, event),
       contentTable(run2, event),
       lines.length > 0 && h(
         "details",
         { open: true },
-        h("summary", {}, "Lines of the trace"),
+        h("summary", {}, "Raw trace"),
         h(
           "div",
-          { class: "lines", tabindex: "0", role: "group", "aria-label": "Lines of the trace" },
+          { class: "lines", tabindex: "0", role: "group", "aria-label": "Raw trace" },
           lines.map(
             ({ number: of, line }) => h("div", { class: of === number ? "added" : void 0 }, quoted(`${of}  ${line}`))
           )
@@ -330,7 +330,7 @@
           class: "scroller",
           tabindex: "0",
           role: "group",
-          "aria-label": `${label}; arrow keys go from event to event`
+          "aria-label": `${label}; use the arrow keys to move between events`
         },
         this.room,
         this.picture
@@ -415,7 +415,7 @@
       this.picture.setAttribute("height", String(this.height));
       this.picture.setAttribute(
         "aria-label",
-        `${this.label}: ${this.shown.length} events, which are in the table, too`
+        `${this.label}: ${this.shown.length} events, also listed in the event table`
       );
       this.names.setAttribute("height", String(this.height));
       const edge = this.names.clientWidth - 8;
@@ -673,7 +673,7 @@
         { disabled: to < 0 || to >= events.length }
       );
       const until = first + shown2.length;
-      const titles = ["Time", "Where", "What", "Kind"].map((title) => h("th", { scope: "col" }, title));
+      const titles = ["Time", "Where", "Event", "Type"].map((title) => h("th", { scope: "col" }, title));
       fill(
         this.element,
         h(
@@ -734,9 +734,9 @@
   var told = evidence.length ? story(run, evidence) : [];
   var shown = [];
   var selected = evidence.at(-1) ?? all.at(-1) ?? 0;
-  var panel = h("section", { class: "card details", "aria-live": "polite", "aria-label": "The chosen event" });
+  var panel = h("section", { class: "card details", "aria-live": "polite", "aria-label": "Selected event" });
   var table = new Table(run, select);
-  var diagram = new Diagram(run, "What happened", evidence, select);
+  var diagram = new Diagram(run, "Event timeline", evidence, select);
   var steps = evidence.map(
     (event, place) => h(
       "li",
@@ -773,7 +773,7 @@
   }
   var words = h("input", {
     type: "search",
-    "aria-label": "Search the events",
+    "aria-label": "Search events",
     placeholder: "Search",
     oninput: later
   });
@@ -781,25 +781,31 @@
   var where = h(
     "select",
     { "aria-label": "Member or client", onchange: filter },
-    h("option", { value: "" }, "Everybody"),
+    h("option", { value: "" }, "All members and clients"),
     lanes
   );
   var keys = h(
     "select",
     { "aria-label": "Key", onchange: filter },
-    h("option", { value: "" }, "Every key"),
+    h("option", { value: "" }, "All keys"),
     keysOf(run).map((key) => h("option", { value: key }, quoted(key).textContent))
   );
-  var entry = h("input", { type: "number", min: 1, "aria-label": "Entry", placeholder: "Entry", oninput: later });
+  var entry = h("input", {
+    type: "number",
+    min: 1,
+    "aria-label": "Log index",
+    placeholder: "Log index",
+    oninput: later
+  });
   var kinds = [...new Set(Object.values(KINDS))].map((name) => {
     const box = h("input", { type: "checkbox", checked: true, onchange: filter });
     return { name, box, label: h("label", {}, box, ` ${name}`) };
   });
   var scope = h(
     "select",
-    { "aria-label": "How much is shown", onchange: filter },
-    told.length > 0 && h("option", { value: "story" }, "What led there"),
-    h("option", { value: "all" }, "Everything")
+    { "aria-label": "Scope", onchange: filter },
+    told.length > 0 && h("option", { value: "story" }, "Related events"),
+    h("option", { value: "all" }, "All events")
   );
   var count = h("span", { class: "muted", role: "status" });
   var waiting = 0;
@@ -821,7 +827,7 @@
       return !wanted || `${who(run, event)} ${text(run, event)}`.toLowerCase().includes(wanted);
     });
     const left = run.total - all.length;
-    const hidden = left > 0 ? `; of ${run.total} the ${all.length} that matter most are here` : "";
+    const hidden = left > 0 ? ` (this report keeps the ${all.length} most relevant of ${run.total})` : "";
     count.textContent = `${shown.length} events${hidden}`;
     diagram.show(shown);
     table.show(shown);
@@ -830,7 +836,7 @@
   function origin() {
     if (!verdict?.origin) return null;
     const { text: text2, event } = verdict.origin;
-    const show = button("Show where it went wrong", () => select(event));
+    const show = button("Go to this event", () => select(event));
     return h("p", { class: "origin" }, quoted(text2), ". ", show);
   }
   function header() {
@@ -838,27 +844,27 @@
       await navigator.clipboard.writeText(data.command);
       copy.textContent = "Copied";
     });
+    const command = [h("code", {}, quoted(data.command)), " ", copy];
+    const title = h("p", { class: "muted" }, "Quorate simulation report: ", quoted(data.title));
+    if (!verdict) {
+      const passed = h("h1", {}, "Passed: no property was violated");
+      return h("header", {}, title, passed, h("p", { class: "command" }, command));
+    }
+    const lines = [
+      ["Anomaly", h("h1", {}, quoted(verdict.anomaly))],
+      ["Evidence", h("div", { class: "seen" }, quoted(verdict.seen))],
+      ["Faults needed", quoted(verdict.faults)],
+      ["Where to look", quoted(verdict.hint)],
+      ["Reproduce", command]
+    ];
+    const rows = lines.map(([label, value]) => [h("dt", {}, label), h("dd", {}, value)]);
     return h(
       "header",
       {},
-      h(
-        "p",
-        { class: "muted" },
-        quoted(data.title),
-        " ",
-        verdict && h("span", { class: "badge bad" }, verdict.property),
-        !verdict && h("span", { class: "badge good" }, "every property held")
-      ),
-      h("h1", {}, verdict ? ["Broken: ", verdict.rule] : "Nothing is broken in this run"),
-      verdict && h("p", { class: "seen" }, quoted(verdict.seen)),
-      origin(),
-      !!verdict?.places.length && h(
-        "p",
-        {},
-        "Where that is decided: ",
-        verdict.places.map((place, number) => [number > 0 && ", ", h("code", {}, place)])
-      ),
-      h("p", { class: "command" }, h("code", {}, quoted(data.command)), " ", copy)
+      title,
+      h("dl", { class: "headline" }, rows),
+      h("p", {}, "Violated property: ", quoted(verdict.rule)),
+      origin()
     );
   }
   function beside() {
@@ -872,17 +878,17 @@
       second.reveal();
       details(run2, event, panel, choose);
     };
-    const second = new Diagram(run2, "The nearest run that passes", there === null ? [] : [there], choose);
+    const second = new Diagram(run2, "Closest passing run", there === null ? [] : [there], choose);
     second.selected = there ?? void 0;
     queueMicrotask(() => second.show(near));
     return [
-      h("h2", { class: "beside" }, "The nearest run that passes"),
-      h("p", {}, quoted(other.change), ". First difference: ", quoted(other.firstDifference), "."),
+      h("h2", { class: "beside" }, "Closest passing run"),
+      h("p", {}, "Change: ", quoted(other.change), ". First difference: ", quoted(other.firstDifference), "."),
       second.element,
       here !== null && h(
         "p",
         {},
-        button("Where the run that fails differs", () => select(here))
+        button("Show the difference in the failing run", () => select(here))
       )
     ];
   }
@@ -894,24 +900,19 @@
         const style = need === "not needed" ? "badge" : "badge warn";
         return h("li", {}, h("span", { class: style }, need), " ", quoted(name));
       };
-      parts.push(h("section", { class: "card" }, h("h2", {}, "Which faults it needs"), h("ul", {}, faults.map(row))));
+      parts.push(h("section", { class: "card" }, h("h2", {}, "Fault analysis"), h("ul", {}, faults.map(row))));
     }
     if (shrunk) {
       const lines = shrunk.split("\n").map((line) => h("div", {}, quoted(line)));
       parts.push(
-        h(
-          "section",
-          { class: "card" },
-          h("h2", {}, "The smallest scenario that fails so"),
-          h("div", { class: "lines" }, lines)
-        )
+        h("section", { class: "card" }, h("h2", {}, "Minimized scenario"), h("div", { class: "lines" }, lines))
       );
     }
     return parts;
   }
   var bar = h(
     "div",
-    { class: "bar", role: "toolbar", "aria-label": "What is shown" },
+    { class: "bar", role: "toolbar", "aria-label": "Event filters" },
     scope,
     words,
     where,
@@ -920,7 +921,7 @@
     h(
       "details",
       { class: "kinds" },
-      h("summary", { class: "button" }, "Kinds"),
+      h("summary", { class: "button" }, "Event types"),
       h(
         "div",
         { class: "card" },
@@ -930,10 +931,10 @@
     h(
       "span",
       { class: "moves" },
-      button("‹", () => step(-1), { "aria-label": "Event before" }),
+      button("‹", () => step(-1), { "aria-label": "Previous event" }),
       button("›", () => step(1), { "aria-label": "Next event" }),
-      button("−", () => diagram.enlarge(0.67), { "aria-label": "Smaller" }),
-      button("+", () => diagram.enlarge(1.5), { "aria-label": "Larger" })
+      button("−", () => diagram.enlarge(0.67), { "aria-label": "Zoom out" }),
+      button("+", () => diagram.enlarge(1.5), { "aria-label": "Zoom in" })
     ),
     count
   );
@@ -964,8 +965,8 @@
         { class: steps.length ? "sides" : void 0 },
         steps.length > 0 && h(
           "section",
-          { "aria-label": "What led there" },
-          h("h2", {}, "What led there"),
+          { "aria-label": "Events leading to the failure" },
+          h("h2", {}, "Events leading to the failure"),
           h("ol", { class: "steps" }, steps)
         ),
         h("section", { class: "drawing", "aria-label": "Diagram" }, bar, diagram.element, legend(), beside())
@@ -975,10 +976,10 @@
       h(
         "details",
         { class: "card" },
-        h("summary", {}, "The plan of the run: cluster, load and faults"),
+        h("summary", {}, "Run configuration: cluster, workload and fault schedule"),
         h("div", { class: "lines" }, plan)
       ),
-      h("section", { class: "card" }, h("h2", {}, "The same events as a table"), table.element)
+      h("section", { class: "card" }, h("h2", {}, "Event table"), table.element)
     )
   );
   filter();
@@ -988,14 +989,14 @@
     const items = [
       ["loud", "votes, entries, snapshots"],
       ["", "other messages"],
-      ["late", "late"],
+      ["late", "delayed"],
       ["lost", "lost"]
     ];
     return h(
       "p",
       { class: "legend muted" },
       items.map(([style, words2]) => h("span", { class: `sign ${style}` }, words2)),
-      "▪ write or sync · ▲ new term or position · ◆ fault, start or end · ← → next event · + − zoom · / search"
+      "▪ disk write · ▲ Raft state change · ◆ fault, start or stop · ← → previous or next event · + − zoom · / search"
     );
   }
 })();

@@ -10,16 +10,16 @@ export const KINDS = {
   h: "messages",
   w: "disk",
   y: "disk",
-  p: "terms and positions",
-  b: "operations",
-  a: "operations",
-  r: "operations",
-  e: "operations",
+  p: "Raft state",
+  b: "requests",
+  a: "requests",
+  r: "requests",
+  e: "requests",
   t: "watches",
   f: "faults",
   g: "faults",
   n: "faults",
-  m: "remarks",
+  m: "notes",
   x: "violation",
 } as const;
 
@@ -80,10 +80,12 @@ export interface Data {
   command: string;
   schedule: string;
   verdict: {
+    anomaly: string;
+    faults: string;
+    hint: string;
     property: string;
     rule: string;
     seen: string;
-    places: string[];
     origin: { text: string; event: number } | null;
     evidence: number[];
     members: string[];

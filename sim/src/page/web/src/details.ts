@@ -19,23 +19,23 @@ function stateTable(run: Run, event: number): HTMLElement {
   const members = run.lanes.flatMap(([name, kind], lane) => (kind === "member" ? [{ name, lane }] : []));
   const now = last(run.states, event, (row) => String(row[1]));
   const before = last(run.states, event - 1, (row) => String(row[1]));
-  const name = (lane: number | null) => (lane === null ? "nobody" : (run.lanes[lane]?.[0] ?? "?"));
+  const name = (lane: number | null) => (lane === null ? "none" : (run.lanes[lane]?.[0] ?? "?"));
   const role = (state: State) => {
-    if (state[3] & 1) return "leads";
-    if (state[3] & 2) return "learns";
-    return state[2] === null ? "knows no leader" : `follows ${name(state[2])}`;
+    if (state[3] & 1) return "leader";
+    if (state[3] & 2) return "learner";
+    return state[2] === null ? "no known leader" : `follower of ${name(state[2])}`;
   };
   const columns: [title: string, show: (state: State) => string][] = [
     ["Role", role],
     ["Term", (state) => String(state[0])],
-    ["Vote on disk", (state) => name(state[1])],
-    ["Committed", (state) => String(state[4])],
-    ["Applied", (state) => String(state[5])],
-    ["Log to", (state) => String(state[6])],
-    ["On disk to", (state) => String(state[7])],
-    ["Checkpoint", (state) => String(state[8])],
+    ["Persisted vote", (state) => name(state[1])],
+    ["Commit index", (state) => String(state[4])],
+    ["Applied index", (state) => String(state[5])],
+    ["Last index", (state) => String(state[6])],
+    ["Durable index", (state) => String(state[7])],
+    ["Checkpoint index", (state) => String(state[8])],
     ["Revision", (state) => String(state[9])],
-    ["Compacted", (state) => (state[10] < 0 ? "never" : String(state[10]))],
+    ["Compact revision", (state) => (state[10] < 0 ? "none" : String(state[10]))],
   ];
   const cell = ([value, isNew]: Cell) => h("td", { class: isNew ? "new" : undefined }, value);
   const rows = members.map(({ name, lane }) => {
@@ -48,7 +48,7 @@ function stateTable(run: Run, event: number): HTMLElement {
       "tr",
       {},
       h("th", { scope: "row" }, name),
-      cells ? cells.map(cell) : h("td", { colspan: columns.length, class: "muted" }, "has no process"),
+      cells ? cells.map(cell) : h("td", { colspan: columns.length, class: "muted" }, "not running"),
     );
   });
   const titles = columns.map(([title]) => h("th", { scope: "col" }, title));
@@ -91,7 +91,7 @@ function contentTable(run: Run, event: number): HTMLElement {
     h(
       "summary",
       {},
-      `Keys: ${there.length}, ${different ? `${different} of which differ between members` : "the same on all members"}`,
+      `Keys: ${there.length}, ${different ? `${different} differing between members` : "identical on all members"}`,
     ),
     h(
       "div",
@@ -106,11 +106,11 @@ function links(run: Run, event: number, go: (event: number) => void): Child {
   const found: [label: string, event: number | null | undefined][] = [];
   const sent = message(run, event);
   if (sent) {
-    found.push(["Where it was sent", sent[2]]);
-    for (const arrived of sent[3]) found.push(["Where it arrives", arrived]);
+    found.push(["Go to send", sent[2]]);
+    for (const arrived of sent[3]) found.push(["Go to delivery", arrived]);
   }
   const asked = operation(run, event);
-  const names = ["The call", "At the member", "The member's answer", "What the client hears"];
+  const names = ["Request sent", "Request received", "Response sent", "Result at the client"];
   asked?.[6].forEach((moment, place) => {
     found.push([names[place]!, moment]);
   });
@@ -130,7 +130,7 @@ export function details(run: Run, event: number, into: HTMLElement, go: (event: 
   fill(
     into,
     h("h2", {}, who(run, event), " ", quoted(text(run, event))),
-    h("p", { class: "muted" }, `${seconds(at(run, event))}, event ${number} of the trace`),
+    h("p", { class: "muted" }, `${seconds(at(run, event))}, trace event ${number}`),
     h("p", {}, links(run, event, go)),
     most.length > 0 &&
       h(
@@ -139,17 +139,17 @@ export function details(run: Run, event: number, into: HTMLElement, go: (event: 
         most.map(([index, term, words]) => h("li", {}, `${index} (term ${term}): `, quoted(run.texts[words]!))),
         spoken.length > most.length && h("li", {}, `and ${spoken.length - most.length} more`),
       ),
-    h("h3", {}, "The members right after it"),
+    h("h3", {}, "Member state after this event"),
     stateTable(run, event),
     contentTable(run, event),
     lines.length > 0 &&
       h(
         "details",
         { open: true },
-        h("summary", {}, "Lines of the trace"),
+        h("summary", {}, "Raw trace"),
         h(
           "div",
-          { class: "lines", tabindex: "0", role: "group", "aria-label": "Lines of the trace" },
+          { class: "lines", tabindex: "0", role: "group", "aria-label": "Raw trace" },
           lines.map(({ number: of, line }) =>
             h("div", { class: of === number ? "added" : undefined }, quoted(`${of}  ${line}`)),
           ),

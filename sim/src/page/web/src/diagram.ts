@@ -36,7 +36,7 @@ export class Diagram {
         class: "scroller",
         tabindex: "0",
         role: "group",
-        "aria-label": `${label}; arrow keys go from event to event`,
+        "aria-label": `${label}; use the arrow keys to move between events`,
       },
       this.room,
       this.picture,
@@ -114,7 +114,7 @@ export class Diagram {
     this.picture.setAttribute("height", String(this.height));
     this.picture.setAttribute(
       "aria-label",
-      `${this.label}: ${this.shown.length} events, which are in the table, too`,
+      `${this.label}: ${this.shown.length} events, also listed in the event table`,
     );
     this.names.setAttribute("height", String(this.height));
     const edge = this.names.clientWidth - 8;

@@ -73,9 +73,9 @@ const told = evidence.length ? story(run, evidence) : [];
 let shown: number[] = [];
 let selected = evidence.at(-1) ?? all.at(-1) ?? 0;
 
-const panel = h("section", { class: "card details", "aria-live": "polite", "aria-label": "The chosen event" });
+const panel = h("section", { class: "card details", "aria-live": "polite", "aria-label": "Selected event" });
 const table = new Table(run, select);
-const diagram = new Diagram(run, "What happened", evidence, select);
+const diagram = new Diagram(run, "Event timeline", evidence, select);
 const steps = evidence.map((event, place) =>
   h(
     "li",
@@ -117,7 +117,7 @@ function step(by: 1 | -1): void {
 // What is shown.
 const words = h("input", {
   type: "search",
-  "aria-label": "Search the events",
+  "aria-label": "Search events",
   placeholder: "Search",
   oninput: later,
 });
@@ -125,25 +125,31 @@ const lanes = run.lanes.map(([name], number) => h("option", { value: number }, n
 const where = h(
   "select",
   { "aria-label": "Member or client", onchange: filter },
-  h("option", { value: "" }, "Everybody"),
+  h("option", { value: "" }, "All members and clients"),
   lanes,
 );
 const keys = h(
   "select",
   { "aria-label": "Key", onchange: filter },
-  h("option", { value: "" }, "Every key"),
+  h("option", { value: "" }, "All keys"),
   keysOf(run).map((key) => h("option", { value: key }, quoted(key).textContent)),
 );
-const entry = h("input", { type: "number", min: 1, "aria-label": "Entry", placeholder: "Entry", oninput: later });
+const entry = h("input", {
+  type: "number",
+  min: 1,
+  "aria-label": "Log index",
+  placeholder: "Log index",
+  oninput: later,
+});
 const kinds = [...new Set(Object.values(KINDS))].map((name) => {
   const box = h("input", { type: "checkbox", checked: true, onchange: filter });
   return { name, box, label: h("label", {}, box, ` ${name}`) };
 });
 const scope = h(
   "select",
-  { "aria-label": "How much is shown", onchange: filter },
-  told.length > 0 && h("option", { value: "story" }, "What led there"),
-  h("option", { value: "all" }, "Everything"),
+  { "aria-label": "Scope", onchange: filter },
+  told.length > 0 && h("option", { value: "story" }, "Related events"),
+  h("option", { value: "all" }, "All events"),
 );
 const count = h("span", { class: "muted", role: "status" });
 let waiting = 0;
@@ -170,7 +176,7 @@ function filter(): void {
         return !wanted || `${who(run, event)} ${text(run, event)}`.toLowerCase().includes(wanted);
       });
   const left = run.total - all.length;
-  const hidden = left > 0 ? `; of ${run.total} the ${all.length} that matter most are here` : "";
+  const hidden = left > 0 ? ` (this report keeps the ${all.length} most relevant of ${run.total})` : "";
   count.textContent = `${shown.length} events${hidden}`;
   diagram.show(shown);
   table.show(shown);
@@ -181,7 +187,7 @@ function filter(): void {
 function origin(): Child {
   if (!verdict?.origin) return null;
   const { text, event } = verdict.origin;
-  const show = button("Show where it went wrong", () => select(event));
+  const show = button("Go to this event", () => select(event));
   return h("p", { class: "origin" }, quoted(text), ". ", show);
 }
 
@@ -190,28 +196,28 @@ function header(): Child {
     await navigator.clipboard.writeText(data.command);
     copy.textContent = "Copied";
   });
+  const command = [h("code", {}, quoted(data.command)), " ", copy];
+  const title = h("p", { class: "muted" }, "Quorate simulation report: ", quoted(data.title));
+  if (!verdict) {
+    const passed = h("h1", {}, "Passed: no property was violated");
+    return h("header", {}, title, passed, h("p", { class: "command" }, command));
+  }
+  // The same five lines as in the text report.
+  const lines: [label: string, value: Child][] = [
+    ["Anomaly", h("h1", {}, quoted(verdict.anomaly))],
+    ["Evidence", h("div", { class: "seen" }, quoted(verdict.seen))],
+    ["Faults needed", quoted(verdict.faults)],
+    ["Where to look", quoted(verdict.hint)],
+    ["Reproduce", command],
+  ];
+  const rows = lines.map(([label, value]) => [h("dt", {}, label), h("dd", {}, value)]);
   return h(
     "header",
     {},
-    h(
-      "p",
-      { class: "muted" },
-      quoted(data.title),
-      " ",
-      verdict && h("span", { class: "badge bad" }, verdict.property),
-      !verdict && h("span", { class: "badge good" }, "every property held"),
-    ),
-    h("h1", {}, verdict ? ["Broken: ", verdict.rule] : "Nothing is broken in this run"),
-    verdict && h("p", { class: "seen" }, quoted(verdict.seen)),
+    title,
+    h("dl", { class: "headline" }, rows),
+    h("p", {}, "Violated property: ", quoted(verdict.rule)),
     origin(),
-    !!verdict?.places.length &&
-      h(
-        "p",
-        {},
-        "Where that is decided: ",
-        verdict.places.map((place, number) => [number > 0 && ", ", h("code", {}, place)]),
-      ),
-    h("p", { class: "command" }, h("code", {}, quoted(data.command)), " ", copy),
   );
 }
 
@@ -227,18 +233,18 @@ function beside(): Child {
     second.reveal();
     details(run, event, panel, choose);
   };
-  const second = new Diagram(run, "The nearest run that passes", there === null ? [] : [there], choose);
+  const second = new Diagram(run, "Closest passing run", there === null ? [] : [there], choose);
   second.selected = there ?? undefined;
   queueMicrotask(() => second.show(near));
   return [
-    h("h2", { class: "beside" }, "The nearest run that passes"),
-    h("p", {}, quoted(other.change), ". First difference: ", quoted(other.firstDifference), "."),
+    h("h2", { class: "beside" }, "Closest passing run"),
+    h("p", {}, "Change: ", quoted(other.change), ". First difference: ", quoted(other.firstDifference), "."),
     second.element,
     here !== null &&
       h(
         "p",
         {},
-        button("Where the run that fails differs", () => select(here)),
+        button("Show the difference in the failing run", () => select(here)),
       ),
   ];
 }
@@ -252,17 +258,12 @@ function findings(): Child {
       const style = need === "not needed" ? "badge" : "badge warn";
       return h("li", {}, h("span", { class: style }, need), " ", quoted(name));
     };
-    parts.push(h("section", { class: "card" }, h("h2", {}, "Which faults it needs"), h("ul", {}, faults.map(row))));
+    parts.push(h("section", { class: "card" }, h("h2", {}, "Fault analysis"), h("ul", {}, faults.map(row))));
   }
   if (shrunk) {
     const lines = shrunk.split("\n").map((line) => h("div", {}, quoted(line)));
     parts.push(
-      h(
-        "section",
-        { class: "card" },
-        h("h2", {}, "The smallest scenario that fails so"),
-        h("div", { class: "lines" }, lines),
-      ),
+      h("section", { class: "card" }, h("h2", {}, "Minimized scenario"), h("div", { class: "lines" }, lines)),
     );
   }
   return parts;
@@ -270,7 +271,7 @@ function findings(): Child {
 
 const bar = h(
   "div",
-  { class: "bar", role: "toolbar", "aria-label": "What is shown" },
+  { class: "bar", role: "toolbar", "aria-label": "Event filters" },
   scope,
   words,
   where,
@@ -279,7 +280,7 @@ const bar = h(
   h(
     "details",
     { class: "kinds" },
-    h("summary", { class: "button" }, "Kinds"),
+    h("summary", { class: "button" }, "Event types"),
     h(
       "div",
       { class: "card" },
@@ -289,10 +290,10 @@ const bar = h(
   h(
     "span",
     { class: "moves" },
-    button("‹", () => step(-1), { "aria-label": "Event before" }),
+    button("‹", () => step(-1), { "aria-label": "Previous event" }),
     button("›", () => step(1), { "aria-label": "Next event" }),
-    button("−", () => diagram.enlarge(0.67), { "aria-label": "Smaller" }),
-    button("+", () => diagram.enlarge(1.5), { "aria-label": "Larger" }),
+    button("−", () => diagram.enlarge(0.67), { "aria-label": "Zoom out" }),
+    button("+", () => diagram.enlarge(1.5), { "aria-label": "Zoom in" }),
   ),
   count,
 );
@@ -326,8 +327,8 @@ fill(
       steps.length > 0 &&
         h(
           "section",
-          { "aria-label": "What led there" },
-          h("h2", {}, "What led there"),
+          { "aria-label": "Events leading to the failure" },
+          h("h2", {}, "Events leading to the failure"),
           h("ol", { class: "steps" }, steps),
         ),
       h("section", { class: "drawing", "aria-label": "Diagram" }, bar, diagram.element, legend(), beside()),
@@ -337,10 +338,10 @@ fill(
     h(
       "details",
       { class: "card" },
-      h("summary", {}, "The plan of the run: cluster, load and faults"),
+      h("summary", {}, "Run configuration: cluster, workload and fault schedule"),
       h("div", { class: "lines" }, plan),
     ),
-    h("section", { class: "card" }, h("h2", {}, "The same events as a table"), table.element),
+    h("section", { class: "card" }, h("h2", {}, "Event table"), table.element),
   ),
 );
 filter();
@@ -351,13 +352,13 @@ function legend(): Child {
   const items = [
     ["loud", "votes, entries, snapshots"],
     ["", "other messages"],
-    ["late", "late"],
+    ["late", "delayed"],
     ["lost", "lost"],
   ];
   return h(
     "p",
     { class: "legend muted" },
     items.map(([style, words]) => h("span", { class: `sign ${style}` }, words)),
-    "▪ write or sync · ▲ new term or position · ◆ fault, start or end · ← → next event · + − zoom · / search",
+    "▪ disk write · ▲ Raft state change · ◆ fault, start or stop · ← → previous or next event · + − zoom · / search",
   );
 }

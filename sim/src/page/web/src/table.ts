@@ -61,7 +61,7 @@ export class Table {
         { disabled: to < 0 || to >= events.length },
       );
     const until = first + shown.length;
-    const titles = ["Time", "Where", "What", "Kind"].map((title) => h("th", { scope: "col" }, title));
+    const titles = ["Time", "Where", "Event", "Type"].map((title) => h("th", { scope: "col" }, title));
     fill(
       this.element,
       h(

@@ -37,10 +37,12 @@ before(async () => {
     texts[events[answered]![4]] = MARKUP;
     texts[asked[2]] = MARKUP;
     data.verdict = {
+      anomaly: "Lost write (durable.ack)",
+      faults: "m1 is cut off",
+      hint: "try core/src/wal",
       property: "durable.ack",
       rule: "an acknowledged write is on the disks of a quorum",
       seen: MARKUP,
-      places: ["core/src/wal"],
       origin: { text: "It went wrong in a sync", event: answered - 400 },
       evidence: [answered - 900, answered - 400, answered],
       members: ["m1"],
@@ -109,21 +111,26 @@ test("ten thousand events open from less than three megabytes", async (context) 
 test("where the run went wrong is said on top, and one click away", async () => {
   const { page, close } = await open(broken);
   await page.locator("header").getByText("It went wrong in a sync").waitFor();
-  await page.getByRole("button", { name: "Show where it went wrong" }).click();
+  await page.getByRole("button", { name: "Go to this event" }).click();
   assert.equal(await page.locator(".step").nth(1).getAttribute("aria-current"), "");
   await close();
 });
 
 test("the evidence is told in steps, each of which shows what the members were", async () => {
   const { page, close } = await open(broken);
-  await page.getByRole("heading", { level: 1, name: "Broken: an acknowledged write" }).waitFor();
-  await page.getByText("Where that is decided: core/src/wal").waitFor();
+  await page.getByRole("heading", { level: 1, name: "Lost write (durable.ack)" }).waitFor();
+  await page.getByText("Violated property: an acknowledged write").waitFor();
+  const labels = await page.locator("header dt").allInnerTexts();
+  assert.deepEqual(labels, ["Anomaly", "Evidence", "Faults needed", "Where to look", "Reproduce"]);
+  const values = await page.locator("header dd").allInnerTexts();
+  assert.deepEqual(values.slice(1, 4), [MARKUP, "m1 is cut off", "try core/src/wal"]);
+  assert.match(values[4]!, /repro 5 --standard/);
   const steps = page.locator(".step");
   assert.equal(await steps.count(), 3);
   assert.equal(await page.locator(".diagram").first().locator(".event.marked").count(), 3);
   assert.equal(await steps.nth(2).getAttribute("aria-current"), "");
   await steps.first().click();
-  const chosen = page.getByRole("region", { name: "The chosen event" });
+  const chosen = page.getByRole("region", { name: "Selected event" });
   const first = await chosen.getByRole("heading").first().innerText();
   for (const member of ["m1", "m2", "m3"])
     await chosen.getByRole("rowheader", { name: member, exact: true }).first().waitFor();
@@ -138,9 +145,9 @@ test("what further runs have shown stands below", async () => {
   const { page, close } = await open(broken);
   await page.getByRole("listitem").filter({ hasText: "not needed m2 stands still" }).waitFor();
   await page.getByText("format = 1").waitFor();
-  const other = page.getByRole("group", { name: /^The nearest run that passes/ });
+  const other = page.getByRole("group", { name: /^Closest passing run/ });
   assert.equal(await other.locator(".event.marked").count(), 1);
-  await page.getByRole("button", { name: "Where the run that fails differs" }).click();
+  await page.getByRole("button", { name: "Show the difference in the failing run" }).click();
   assert.equal(await page.locator(".step").nth(1).getAttribute("aria-current"), "");
   await close();
 });
@@ -170,15 +177,15 @@ test("events are found by words, member, key, entry and kind, and the table has 
   const ofKey = await narrow(() => page.getByLabel("Key", { exact: true }).selectOption(key!));
   const ofBoth = await narrow(() => page.getByLabel("Member or client").selectOption("m1"));
   assert.ok(ofBoth < ofKey);
-  await page.getByLabel("Member or client").selectOption("Everybody");
-  await page.getByLabel("Key", { exact: true }).selectOption("Every key");
-  await narrow(() => page.getByLabel("Entry").fill("800"));
+  await page.getByLabel("Member or client").selectOption("All members and clients");
+  await page.getByLabel("Key", { exact: true }).selectOption("All keys");
+  await narrow(() => page.getByLabel("Log index").fill("800"));
   for (const text of await page.locator("table.events tbody tr").allInnerTexts())
-    assert.match(text, /entr|put|get|delete|if|in one|lease|compact/);
-  await page.getByLabel("Entry").fill("");
-  await narrow(() => page.getByLabel("Search the events").fill("has written"));
-  await page.getByLabel("Search the events").fill("");
-  await page.getByText("Kinds", { exact: true }).click();
+    assert.match(text, /entr|put|get|delete|if|txn|lease|compact/);
+  await page.getByLabel("Log index").fill("");
+  await narrow(() => page.getByLabel("Search events").fill("completes WAL writes"));
+  await page.getByLabel("Search events").fill("");
+  await page.getByText("Event types", { exact: true }).click();
   await narrow(() => page.getByRole("checkbox", { name: "messages" }).uncheck());
   assert.equal(await page.locator("table.events td:last-child", { hasText: "messages" }).count(), 0);
   await close();
@@ -200,7 +207,7 @@ test("everything can be used without seeing it", async () => {
   await table.getByRole("button").nth(1).focus();
   await page.keyboard.press("Enter");
   const current = table.locator("tr[aria-current]");
-  const heading = page.getByRole("region", { name: "The chosen event" }).getByRole("heading").first();
+  const heading = page.getByRole("region", { name: "Selected event" }).getByRole("heading").first();
   assert.ok((await heading.innerText()).endsWith(await current.getByRole("button").innerText()));
   // Nothing but the diagram and wide tables, which scroll by themselves, is wider than a telephone.
   assert.equal(await page.evaluate(() => document.documentElement.scrollWidth), 390);

@@ -1,0 +1,200 @@
+//! The five lines that start every failure report.
+
+use std::fmt;
+
+use super::{Cause, Need, Origin, fault_label};
+use crate::check::places::decided_in;
+use crate::options::Options;
+use crate::record::{Record, What};
+use crate::run::{ASSERTED, Failure, PANICKED};
+use crate::shrink::Failing;
+
+/// Longer evidence is truncated here. The details of a report have all of it.
+const EVIDENCE_CHARS_MAX: usize = 220;
+
+/// The five lines that start every failure report. `Display` prints them with their labels and
+/// without a final newline.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Headline {
+    /// The usual name of the anomaly, and the id of the violated property.
+    pub anomaly: String,
+    /// What the checker observed.
+    pub evidence: String,
+    /// The faults that the failure needs, or a note that they were not analyzed.
+    pub faults: String,
+    /// Where to start debugging.
+    pub hint: String,
+    /// The shell command that reproduces the failure.
+    pub command: String,
+}
+
+impl Headline {
+    /// The headline of a failure that has not been analyzed. `record` supplies the member names
+    /// and the injected faults.
+    pub fn new(failure: &Failure, record: &Record, command: impl Into<String>) -> Self {
+        let anomaly = match failure.property() {
+            Some(property) => format!("{} ({})", property.anomaly(), property.id()),
+            None => failure.anomaly().to_owned(),
+        };
+        let evidence = match &*failure.checker {
+            // The user wrote this message, so it is shown unchanged.
+            ASSERTED => failure.message.clone(),
+            _ => record.plain(&failure.message),
+        };
+        Self {
+            anomaly,
+            evidence: one_line(&evidence),
+            faults: not_analyzed(record),
+            hint: hint(failure),
+            command: command.into(),
+        }
+    }
+
+    /// Adds the result of analyzing the minimized run `small`.
+    #[must_use]
+    pub fn with_cause(mut self, cause: &Cause, small: &Failing) -> Self {
+        let needed = cause.faults.iter().filter(|it| it.need != Need::NotNeeded);
+        let names: Vec<_> = needed.map(|it| it.fault.as_str()).collect();
+        let is_ordered = cause.faults.iter().any(|it| it.need == Need::InThisOrder);
+        let background = background_faults(&small.case.options).join(", ");
+        self.faults = match (names.is_empty(), background.is_empty()) {
+            (true, true) => "none".to_owned(),
+            (true, false) => format!("no scheduled fault; the minimized run keeps {background}"),
+            (false, true) => list_faults(&names, is_ordered),
+            (false, false) => format!(
+                "{}; the minimized run also keeps {background}",
+                list_faults(&names, is_ordered)
+            ),
+        };
+        self.with_origin(&cause.origin)
+    }
+
+    /// Points to the event at which the run first went wrong.
+    #[must_use]
+    pub fn with_origin(mut self, origin: &Origin) -> Self {
+        let (event, occasion) = (origin.event, origin.occasion);
+        self.hint = format!("event {event}, {occasion}; {}", hint(&origin.damage));
+        self
+    }
+
+    /// Each line as a label and a text, in the order in which they are printed.
+    pub fn lines(&self) -> [(&'static str, &str); 5] {
+        [
+            ("Anomaly", &self.anomaly),
+            ("Evidence", &self.evidence),
+            ("Faults needed", &self.faults),
+            ("Where to look", &self.hint),
+            ("Reproduce", &self.command),
+        ]
+    }
+}
+
+impl fmt::Display for Headline {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let line = |(label, text)| format!("{:<14} {text}", format!("{label}:"));
+        f.write_str(&self.lines().map(line).join("\n"))
+    }
+}
+
+/// Joins the descriptions of needed faults.
+pub(crate) fn list_faults(names: &[&str], is_ordered: bool) -> String {
+    names.join(if is_ordered { ", then " } else { " and " })
+}
+
+fn one_line(text: &str) -> String {
+    let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
+    match text.char_indices().nth(EVIDENCE_CHARS_MAX) {
+        Some((end, _)) => format!("{} ...", &text[..end]),
+        None => text,
+    }
+}
+
+/// Without analysis, only the kinds of faults that preceded the failure are known.
+fn not_analyzed(record: &Record) -> String {
+    let mut kinds = Vec::new();
+    for event in &record.events {
+        if let What::FaultBegins(_, kind) = event.what
+            && !kinds.contains(&fault_label(kind))
+        {
+            kinds.push(fault_label(kind));
+        }
+    }
+    match kinds.is_empty() {
+        true => "not analyzed".to_owned(),
+        false => format!(
+            "not analyzed (injected before the failure: {})",
+            kinds.join(", ")
+        ),
+    }
+}
+
+/// Faults that come from settings, not from the fault schedule. The analysis does not test them
+/// one by one, but the shrinker turns off those that it can.
+fn background_faults(options: &Options) -> Vec<&'static str> {
+    let (network, disk) = (&options.network, &options.disk);
+    let all = [
+        (network.loss_ppm > 0, "random message loss"),
+        (network.repeat_ppm > 0, "message duplication"),
+        (network.overtake_ppm > 0, "message reordering"),
+        (disk.stall_ppm > 0, "random disk stalls"),
+        (disk.torn_ppm > 0, "torn writes"),
+        (options.clocks.forget, "a wall clock that resets on restart"),
+        (options.core_first, "a phase in which only a quorum heals"),
+        (
+            options.final_power_loss,
+            "a final power loss on all members",
+        ),
+    ];
+    let enabled = all.into_iter().filter(|(is_on, _)| *is_on);
+    enabled.map(|(_, name)| name).collect()
+}
+
+/// The code to read first. For a property this is a guess: the bug may be anywhere.
+fn hint(failure: &Failure) -> String {
+    let paths = match &*failure.checker {
+        PANICKED | ASSERTED => {
+            return match failure.way().trim_end_matches(':') {
+                "" => "source location unknown".to_owned(),
+                location => format!("{location} (location of the {})", failure.checker),
+            };
+        }
+        property => decided_in(property),
+    };
+    match paths {
+        [] => "source location unknown".to_owned(),
+        paths => format!("try {} (a hint based on the property)", paths.join(" or ")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn headline(checker: &str, message: &str) -> Headline {
+        let failure = Failure {
+            checker: checker.to_owned(),
+            message: message.to_owned(),
+        };
+        Headline::new(&failure, &Record::default(), "quorate-sim repro 1")
+    }
+
+    #[test]
+    fn long_multiline_evidence_still_gives_five_short_lines() {
+        let text = headline("raft.confirmed", &"größer\n".repeat(200)).to_string();
+        assert_eq!(text.lines().count(), 5, "{text}");
+        assert!(text.lines().all(|it| it.chars().count() < 240), "{text}");
+        assert!(text.contains("Faults needed: not analyzed\n"), "{text}");
+        assert!(text.contains("(a hint based on the property)"), "{text}");
+    }
+
+    #[test]
+    fn a_panic_points_to_its_source_location() {
+        let headline = headline(PANICKED, "panicked at core/src/node/mod.rs:1:2: oops");
+        assert_eq!(headline.anomaly, "Panic");
+        assert_eq!(
+            headline.hint,
+            "core/src/node/mod.rs:1:2 (location of the panic)"
+        );
+    }
+}

@@ -1,0 +1,129 @@
+//! The text report of a failed `run`: one short block per cause, however many seeds share it.
+
+use std::path::{Path, PathBuf};
+
+use quorate_sim::cause::{Headline, text};
+use quorate_sim::run::Failure;
+
+use super::{findings, say};
+use crate::output::{count, list};
+use crate::subject::Subject;
+
+/// Further causes get one line each, so that the first report stays on the screen.
+const FULL_REPORTS_MAX: usize = 3;
+/// How many failing seeds of one cause are listed without `--verbose`.
+const SEEDS_LISTED_MAX: usize = 8;
+
+/// A seed that failed.
+pub(super) struct Failed<'a> {
+    pub(super) subject: &'a Subject,
+    pub(super) seed: u64,
+    pub(super) failure: Failure,
+}
+
+/// Failures that are reported together.
+pub(super) struct Finding<'a> {
+    pub(super) headline: Headline,
+    /// The violated property as a sentence.
+    pub(super) rule: &'static str,
+    /// How the run in the headline was minimized, or why it was not.
+    pub(super) minimized: String,
+    /// The directory with the reports, or why they could not be written.
+    pub(super) folder: Result<PathBuf, String>,
+    pub(super) seeds: Vec<&'a Failed<'a>>,
+}
+
+impl<'a> Finding<'a> {
+    /// Reports the first of `seeds` as it is; `reason` says why it was not minimized.
+    pub(super) fn unanalyzed(seeds: Vec<&'a Failed<'a>>, out: &Path, reason: &str) -> Self {
+        let first = seeds[0];
+        let (headline, folder) = findings::leave_first_report(out, first);
+        Self {
+            headline,
+            rule: text::rule(&first.failure),
+            minimized: format!("no ({reason})"),
+            folder,
+            seeds,
+        }
+    }
+
+    fn print(&self, is_verbose: bool) {
+        say(format_args!("{}\n", self.headline));
+        let detail = |label: &str, text: &str| say(format_args!("{label:<14} {text}"));
+        detail("Property:", self.rule);
+        detail("Failing seeds:", &self.list_seeds(is_verbose));
+        detail("Minimized:", &self.minimized);
+        match &self.folder {
+            Ok(folder) => findings::print_paths(folder),
+            Err(error) => detail("Full report:", error),
+        }
+        say("");
+    }
+
+    fn list_seeds(&self, is_verbose: bool) -> String {
+        let mut seeds = self.seeds.clone();
+        seeds.sort_by_key(|it| (it.subject.name(), it.seed));
+        let mut previous = None;
+        let names = seeds.iter().map(|it| {
+            let scenario = it.subject.scenario().map(|it| &it.name);
+            match scenario.filter(|name| previous.replace(*name) != Some(*name)) {
+                Some(name) => format!("{name} seed {}", it.seed),
+                None => it.seed.to_string(),
+            }
+        });
+        let max = if is_verbose {
+            usize::MAX
+        } else {
+            SEEDS_LISTED_MAX
+        };
+        list(&names.collect::<Vec<_>>(), max)
+    }
+}
+
+/// One finding per violated property, the most frequent first.
+pub(super) fn by_property<'a>(
+    failures: impl Iterator<Item = &'a Failed<'a>>,
+    out: &Path,
+    reason: &str,
+) -> Vec<Finding<'a>> {
+    let mut groups: Vec<Vec<&Failed<'_>>> = Vec::new();
+    for failed in failures {
+        let checker = &failed.failure.checker;
+        match groups
+            .iter_mut()
+            .find(|it| it[0].failure.checker == *checker)
+        {
+            Some(group) => group.push(failed),
+            None => groups.push(vec![failed]),
+        }
+    }
+    groups.sort_by_key(|group| std::cmp::Reverse(group.len()));
+    let finding = |seeds| Finding::unanalyzed(seeds, out, reason);
+    groups.into_iter().map(finding).collect()
+}
+
+/// Prints the findings, each followed by a blank line.
+pub(super) fn print(findings: &[Finding<'_>], is_verbose: bool) {
+    let full = match is_verbose {
+        true => findings.len(),
+        false => findings.len().min(FULL_REPORTS_MAX),
+    };
+    let (full, others) = findings.split_at(full);
+    for finding in full {
+        finding.print(is_verbose);
+    }
+    if others.is_empty() {
+        return;
+    }
+    say("Other failures (--verbose prints them in full):");
+    for finding in others {
+        let seeds = count(finding.seeds.len() as u64, "seed");
+        let report = match &finding.folder {
+            Ok(folder) => folder.join(findings::REPORT).display().to_string(),
+            Err(_) => finding.headline.command.clone(),
+        };
+        let anomaly = &finding.headline.anomaly;
+        say(format_args!("  {anomaly}, {seeds}: {report}"));
+    }
+    say("");
+}

@@ -1,0 +1,58 @@
+//! Display text for the events that a world notes at a member.
+//!
+//! The kind of a note is part of the trace hash, so it is a fixed key and is never shown itself.
+
+use quorate_core::types::MemberId;
+
+use crate::cause::fault_label;
+use crate::plan::{ALTERED, KINDS, LOST_QUORUM};
+use crate::world::name;
+
+/// What happened and its details, which may be empty. An unknown kind is returned as it is.
+pub(crate) fn note(kind: &'static str, detail: u64) -> (&'static str, String) {
+    let plain = |what| (what, String::new());
+    // Tiers that do not know the detail pass 0.
+    let with = |what, unit: &str| match detail {
+        0 => plain(what),
+        _ => (what, format!("{unit} {detail}").trim_start().to_owned()),
+    };
+    let member = |what| (what, name(MemberId(detail)));
+    match kind {
+        "is founded" => plain("starts with an empty disk"),
+        "restarts" => with("restarts", "last log index"),
+        "wants a write" => ("queues a WAL write", format!("write {}", detail >> 32)),
+        "has written" => with("completes WAL writes", "up to write"),
+        "makes a segment" if detail == 0 => plain("fails to preallocate a WAL segment"),
+        "makes a segment" => plain("preallocates a WAL segment"),
+        "purges segments" => with("purges WAL segments", "count"),
+        "writes a checkpoint" | "installs a snapshot" => with(kind, "index"),
+        "is sent a snapshot" => with("receives a snapshot", "index"),
+        "backup" => with("serves a backup", "index"),
+        "is watched" => with("opens a watch", "from revision"),
+        "stops: its disk has failed" => plain("exits after a disk error"),
+        "refuses its disk" => plain("refuses to start from a damaged disk"),
+        "does not start: it holds other data" => plain("fails the initial corruption check"),
+        "gives its place to" => ("is replaced", format!("by {}", name(MemberId(detail)))),
+        "learner promoted by its leader" => member("promotes a learner"),
+        "lost member removed by its leader" => member("removes a lost member"),
+        "slow disk left by its leader" => member("transfers leadership because its disk is slow"),
+        "stays outside of the core" => {
+            let state = match detail {
+                0 => "down",
+                1 => "isolated",
+                2 => "cannot receive",
+                3 => "cannot send",
+                _ => "slow network",
+            };
+            ("stays faulty while a quorum heals", state.to_owned())
+        }
+        "load and faults end" => plain("workload and faults stop"),
+        "everything heals" => plain("all faults heal"),
+        "is rid of" => ("fault ends", format!("fault {detail}")),
+        _ if KINDS.contains(&kind) || [ALTERED, LOST_QUORUM].contains(&kind) => {
+            let label = fault_label(kind);
+            ("fault starts", format!("fault {detail}: {label}"))
+        }
+        _ => with(kind, ""),
+    }
+}
