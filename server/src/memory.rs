@@ -81,7 +81,7 @@ mod tests {
         assert_eq!(permitted(&limits("unlimited"), &none), Ok(()));
         assert_eq!(permitted(&limits("8388608"), &some), Ok(()));
         let refused = permitted(&limits("8388608"), &none).unwrap_err();
-        assert!(refused.contains("is 8388608 bytes"), "{refused}");
+        assert!(refused.contains("limited to 8388608 bytes"), "{refused}");
         assert!(
             permitted("", "").is_err(),
             "what is not known is no permission"

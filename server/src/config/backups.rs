@@ -87,7 +87,8 @@ mod tests {
         for (line, problem) in [
             (
                 "--backup-dir=ftp://host/backups",
-                "--backup-dir ftp://host/backups: ftp is no kind of place for backups",
+                "--backup-dir ftp://host/backups: unsupported scheme ftp; the backup target must be \
+                 a directory or s3://BUCKET/PREFIX",
             ),
             (
                 "--backup-dir=a --backup-image-interval=1s",

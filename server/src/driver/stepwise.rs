@@ -204,7 +204,7 @@ mod tests {
         let mut file = disk.create("file", STEP_BYTES).unwrap();
         disk.cancel.set();
         let error = file.truncate(100 * STEP_BYTES).unwrap_err();
-        assert_eq!(error.to_string(), "write file: the member stops");
+        assert_eq!(error.to_string(), "write file: the member is shutting down");
         assert_eq!(file.length(), 2 * STEP_BYTES);
     }
 
