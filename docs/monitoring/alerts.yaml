@@ -1,5 +1,5 @@
-# Alert rules for Prometheus. `job=~".*(quorate|etcd).*"` chooses the members; adapt it to yours. A cluster is what shares all
-# labels but those of one member, which `without (instance, pod)` removes.
+# Prometheus alert rules. The selector `job=~".*(quorate|etcd).*"` matches the members; adapt it to your job names.
+# Cluster-wide rules aggregate `without (instance, pod)`, so a cluster's members must share all other labels.
 groups:
   - name: quorate
     rules:
@@ -10,7 +10,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} members cannot be scraped."
-          description: "The cluster goes on as long as more than half of its voters are up. Start the members again, or replace them."
+          description: "The cluster stays available while a majority of its voters is up. Restart or replace the members that are down."
 
       - alert: QuorateMemberUnreachable
         expr: |
@@ -21,7 +21,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} members cannot be reached by the others."
-          description: "Messages between members are lost. Check the network between them, and the members that the logs name."
+          description: "Raft messages cannot be sent. Check the peer network, and the peers that the members' logs report as unreachable."
 
       - alert: QuorateQuorumLost
         expr: |
@@ -30,8 +30,8 @@ groups:
         for: 3m
         labels: {severity: critical}
         annotations:
-          summary: "Only {{ $value }} members are up, which is no majority."
-          description: "Nothing can be written, and no linearizable read is answered, until more members are up."
+          summary: "Quorum lost: only {{ $value }} members are up."
+          description: "Writes and linearizable reads fail until a majority is up. Restart members, or see docs/guides/recover.md."
 
       - alert: QuorateNoLeader
         expr: |
@@ -39,8 +39,8 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} knows no leader."
-          description: "It refuses writes and linearizable reads. It is cut off, or the cluster cannot elect."
+          summary: "{{ $labels.instance }} has no leader."
+          description: "The member cannot serve writes or linearizable reads. It is partitioned from its peers, or the cluster cannot elect a leader."
 
       - alert: QuorateLeaderChangesOften
         expr: |
@@ -49,7 +49,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The leader changed {{ $value }} times within 15 minutes."
-          description: "Too little processor time, a disk that stalls, or links that are slower than the election timeout allows."
+          description: "Check for CPU starvation, disk stalls, and network latency that is too high for the election timeout."
 
       - alert: QuorateCallsFail
         expr: |
@@ -58,8 +58,8 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} % of {{ $labels.grpc_method }} fail on {{ $labels.instance }}."
-          description: "The code of the failures says why; ResourceExhausted is a full member or one with too much to do."
+          summary: "{{ $value }}% of {{ $labels.grpc_method }} requests fail on {{ $labels.instance }}."
+          description: "Check the grpc_code label of grpc_server_handled_total. ResourceExhausted means that the member is out of space or overloaded."
 
       - alert: QuorateCallsFail
         expr: |
@@ -68,8 +68,8 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value }} % of {{ $labels.grpc_method }} fail on {{ $labels.instance }}."
-          description: "The code of the failures says why; ResourceExhausted is a full member or one with too much to do."
+          summary: "{{ $value }}% of {{ $labels.grpc_method }} requests fail on {{ $labels.instance }}."
+          description: "Check the grpc_code label of grpc_server_handled_total. ResourceExhausted means that the member is out of space or overloaded."
 
       - alert: QuorateRequestsSlow
         expr: |
@@ -77,8 +77,8 @@ groups:
         for: 10m
         labels: {severity: critical}
         annotations:
-          summary: "One of 100 {{ $labels.type }} takes more than {{ $value }} s on {{ $labels.instance }}."
-          description: "Compare with the syncs of the log and the round trips between members: a write waits for both."
+          summary: "The p99 latency of {{ $labels.type }} requests is {{ $value }} s on {{ $labels.instance }}."
+          description: "Check the WAL fsync latency and the peer round-trip time. Every write waits for both."
 
       - alert: QuorateMembersFarApart
         expr: |
@@ -86,8 +86,8 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "The round trip from {{ $labels.instance }} to {{ $labels.To }} takes {{ $value }} s."
-          description: "Writes take at least a round trip to a majority, and elections may begin needlessly."
+          summary: "The p99 round-trip time from {{ $labels.instance }} to {{ $labels.To }} is {{ $value }} s."
+          description: "Every write needs a round trip to a majority. High network latency can also trigger unnecessary elections."
 
       - alert: QuorateProposalsFail
         expr: |
@@ -95,8 +95,8 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} proposals a second fail on {{ $labels.instance }}."
-          description: "Clients get timeouts and do not know whether their writes were made."
+          summary: "{{ $value }} Raft proposals per second fail on {{ $labels.instance }}."
+          description: "Clients see timeouts, and the outcome of their writes is unknown. Check for leader changes and quorum loss."
 
       - alert: QuorateSyncsSlow
         expr: |
@@ -104,8 +104,8 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "One of 100 syncs of the log takes more than {{ $value }} s on {{ $labels.instance }}."
-          description: "The disk is too slow or shared. Every write waits for it."
+          summary: "The p99 WAL fsync latency is {{ $value }} s on {{ $labels.instance }}."
+          description: "Every write waits for an fsync. Use a faster disk, or move other workloads off this one."
 
       - alert: QuorateSyncsSlow
         expr: |
@@ -113,8 +113,8 @@ groups:
         for: 10m
         labels: {severity: critical}
         annotations:
-          summary: "One of 100 syncs of the log takes more than {{ $value }} s on {{ $labels.instance }}."
-          description: "The disk is too slow or shared. Every write waits for it."
+          summary: "The p99 WAL fsync latency is {{ $value }} s on {{ $labels.instance }}."
+          description: "Every write waits for an fsync. Use a faster disk, or move other workloads off this one."
 
       - alert: QuorateCheckpointsSlow
         expr: |
@@ -122,8 +122,8 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "A checkpoint takes more than {{ $value }} s on {{ $labels.instance }}."
-          description: "Requests do not wait for it, but until it is done the log grows, and a restart replays it."
+          summary: "The p99 checkpoint duration is {{ $value }} s on {{ $labels.instance }}."
+          description: "Checkpoints do not block requests, but the WAL grows until one completes, and a restart must replay that WAL."
 
       - alert: QuorateSpaceLow
         expr: |
@@ -132,8 +132,8 @@ groups:
         for: 10m
         labels: {severity: critical}
         annotations:
-          summary: "The data of {{ $labels.instance }} take {{ $value }} % of the quota."
-          description: "At 100 % writes are refused. Compact, delete, or raise --quota-backend-bytes on every member."
+          summary: "The database of {{ $labels.instance }} uses {{ $value }}% of its storage quota."
+          description: "Writes are rejected at 100%. Delete keys and compact the history, or raise --quota-backend-bytes on every member."
 
       - alert: QuorateSpaceRunsOut
         expr: |
@@ -142,8 +142,8 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "At this pace {{ $labels.instance }} reaches its quota within four hours."
-          description: "Compact, delete, or raise --quota-backend-bytes on every member."
+          summary: "At its current growth rate, {{ $labels.instance }} will reach its storage quota within four hours."
+          description: "Delete keys and compact the history, or raise --quota-backend-bytes on every member."
 
       - alert: QuorateFragmented
         expr: |
@@ -153,8 +153,8 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "Less than half of the file of {{ $labels.instance }} is in use."
-          description: "This happens to members of etcd only: defragment them."
+          summary: "Less than half of the database file of {{ $labels.instance }} is in use."
+          description: "Only members that run etcd become fragmented. Run quoratectl defrag on the member."
 
       - alert: QuorateAlarm
         expr: |
@@ -162,8 +162,8 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "The alarm {{ $labels.alarm_type }} of member {{ $labels.server_id }} is raised."
-          description: "Writes are refused until its cause is gone and it is disarmed."
+          summary: "Member {{ $labels.server_id }} has an active {{ $labels.alarm_type }} alarm."
+          description: "Writes are rejected while the alarm is active. Fix the cause, then run quoratectl alarm disarm."
 
       - alert: QuorateWatcherLags
         expr: |
@@ -171,16 +171,16 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "A watcher of {{ $labels.instance }} is {{ $value }} revisions behind."
-          description: "Its client does not read fast enough. A compaction beyond it ends the watch."
+          summary: "A watcher on {{ $labels.instance }} is {{ $value }} revisions behind."
+          description: "The client reads events too slowly. The watch is canceled if a compaction passes its revision."
 
       - alert: QuorateDiskStalls
         expr: |
           quorate_wal_sync_in_flight_seconds{job=~".*(quorate|etcd).*"} > 5
         labels: {severity: critical}
         annotations:
-          summary: "The disk of {{ $labels.instance }} has not answered for {{ $value }} s."
-          description: "Writes wait for it. See what else uses the disk (iostat -x 1) and whether it fails (dmesg)."
+          summary: "A WAL fsync on {{ $labels.instance }} has been running for {{ $value }} s."
+          description: "The member cannot persist writes until it completes. Check for competing I/O (iostat -x 1) and disk errors (dmesg)."
 
       - alert: QuorateProcessorStarved
         expr: |
@@ -188,16 +188,16 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} waits for a processor for {{ $value | humanizePercentage }} of the time in which it has work."
-          description: "Other programs, or a limit of its container, take the processor. Give the member more, or move them away."
+          summary: "A thread of {{ $labels.instance }} spends {{ $value | humanizePercentage }} of its runnable time waiting for a CPU."
+          description: "Raise the container's CPU limit, add CPUs, or move competing processes to another machine."
 
       - alert: QuorateCertificateExpires
         expr: |
           quorate_certificate_end_timestamp_seconds{job=~".*(quorate|etcd).*"} - time() < 7 * 24 * 3600
         labels: {severity: warning}
         annotations:
-          summary: "A certificate of {{ $labels.instance }} expires in {{ $value }} s."
-          description: "Put the new certificate and its key in the place of the old files; no restart is needed."
+          summary: "A TLS certificate of {{ $labels.instance }} expires in {{ $value }} s."
+          description: "Replace the certificate and key files. The member reloads them without a restart."
 
       - alert: QuorateBackupBehind
         expr: |
@@ -205,8 +205,8 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The backup lacks the writes of the last {{ $value }} s."
-          description: "The place that --backup-dir names is full, slow or away. The log of {{ $labels.instance }} says why."
+          summary: "The last {{ $value }} s of writes are not backed up."
+          description: "The --backup-dir target may be full, slow or unreachable. Check the log of {{ $labels.instance }} for the cause."
 
       - alert: QuorateBackupFailing
         expr: |
@@ -215,7 +215,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Backup operations of {{ $labels.instance }} keep failing."
-          description: "Full backups or audits may be failing while the log is still uploaded. The member's log gives the cause."
+          description: "Full snapshots or audits may be failing even though Raft log segments are still uploaded. The member's log gives the cause."
 
       - alert: QuorateBackupHistoryLost
         expr: |
@@ -231,5 +231,5 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "Two clusters with the same id share the backup target of {{ $labels.instance }}."
+          summary: "Two clusters with the same ID share the backup target of {{ $labels.instance }}."
           description: "Give the other cluster its own --backup-dir, and remove its timelines. quorateutl backup list shows them."
