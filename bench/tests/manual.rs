@@ -7,7 +7,14 @@ use std::process::Command;
 #[test]
 fn every_command_that_is_named_is_there() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let pages = ["docs", "ci"].map(|folder| root.join(folder).read_dir().expect("a folder"));
+    let folders = [
+        "docs",
+        "docs/guides",
+        "docs/internals",
+        "docs/reference",
+        "ci",
+    ];
+    let pages = folders.map(|folder| root.join(folder).read_dir().expect("a folder"));
     let pages = pages
         .into_iter()
         .flatten()

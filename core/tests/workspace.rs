@@ -1,4 +1,4 @@
-//! What holds for the whole workspace: the arrows between crates, the paths that documents name, the length of files.
+//! What holds for the whole workspace: dependencies between crates, build profiles and the length of files.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -166,101 +166,6 @@ fn the_package_for_cargo_install_has_the_versions_of_the_workspace() {
     assert!(
         other.is_empty(),
         "copy Cargo.lock to tools/install, and run `cargo metadata` there: {other:#?}"
-    );
-}
-
-#[test]
-fn every_path_in_the_architecture_exists() {
-    let text =
-        std::fs::read_to_string(root().join("docs/architecture.md")).expect("docs/architecture.md");
-    assert!(
-        text.lines().count() < 300,
-        "the architecture can be walked in one go"
-    );
-    let mut checked = 0;
-    for quoted in text.split('`').skip(1).step_by(2) {
-        let is_path = quoted.contains('/')
-            && quoted
-                .chars()
-                .all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c));
-        let top = quoted.split('/').next().unwrap_or_default();
-        if is_path
-            && [
-                "proto",
-                "core",
-                "net",
-                "server",
-                "ctl",
-                "sim",
-                "tools",
-                "bench",
-                "ci",
-                "docs",
-                "scenarios",
-            ]
-            .contains(&top)
-        {
-            assert!(
-                root().join(quoted).exists(),
-                "docs/architecture.md names {quoted}, which does not exist"
-            );
-            checked += 1;
-        }
-    }
-    assert!(
-        checked > 20,
-        "only {checked} paths found: is the pattern still right?"
-    );
-}
-
-/// The name by which GitHub links to a heading.
-fn anchor(heading: &str) -> String {
-    let kept = heading.trim_start_matches('#').trim().chars();
-    kept.filter(|c| c.is_alphanumeric() || " -_".contains(*c))
-        .flat_map(char::to_lowercase)
-        .map(|c| if c == ' ' { '-' } else { c })
-        .collect()
-}
-
-#[test]
-fn no_link_in_the_documentation_is_dead() {
-    let mut pages = vec![root().join("scenarios/README.md")];
-    for directory in ["docs", "docs/monitoring"] {
-        let entries = std::fs::read_dir(root().join(directory)).expect("a readable directory");
-        pages.extend(entries.flatten().map(|entry| entry.path()));
-    }
-    let mut checked = 0;
-    for page in pages
-        .iter()
-        .filter(|page| page.extension() == Some("md".as_ref()))
-    {
-        let text = std::fs::read_to_string(page).expect("a readable page");
-        for target in text
-            .split("](")
-            .skip(1)
-            .filter_map(|rest| rest.split(')').next())
-        {
-            if target.contains("://") {
-                continue;
-            }
-            let (path, heading) = target.split_once('#').unwrap_or((target, ""));
-            let path = match path {
-                "" => page.clone(),
-                path => page.parent().expect("it is in a directory").join(path),
-            };
-            assert!(path.exists(), "{}: {target}", page.display());
-            if !heading.is_empty() {
-                let linked = std::fs::read_to_string(&path).expect("a readable page");
-                let mut headings = linked.lines().filter(|line| line.starts_with('#'));
-                let is_there = headings.any(|line| anchor(line) == heading);
-                assert!(is_there, "{}: {target}", page.display());
-            }
-            checked += 1;
-        }
-    }
-    assert!(
-        checked > 20,
-        "only {checked} links found: is the pattern still right?"
     );
 }
 

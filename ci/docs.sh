@@ -1,0 +1,110 @@
+#!/usr/bin/env bash
+# Runs the `console` blocks of the README and the tutorials, and compares their output with what the page shows.
+#
+# A line that starts with `$ ` is a command; it continues after a trailing backslash and through a here-document. The
+# lines after it are its output, in which `...` matches any text. Each page runs in one shell, in an empty directory and
+# in its own network namespace, because the pages use etcd's default ports.
+#
+# Usage: ci/docs.sh [PAGE...]. QUORATE_BIN names a directory of built binaries, and SIM a simulator with injected bugs.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+root=$PWD
+
+# Replaces Cargo on the pages: runs the binary that the command would build.
+cargo() {
+    local binary=quorate
+    case $1 in
+        sim | sim-bugs)
+            grep --quiet "^$1 = " "$root/.cargo/config.toml" && "$SIM" "${@:2}"
+            return
+            ;;
+        run) shift ;;
+        *) echo "ci/docs.sh cannot run: cargo $*" && return 2 ;;
+    esac
+    while [ $# -gt 0 ]; do
+        case $1 in
+            --release | --quiet | -q) ;;
+            --bin) binary=$2 && shift ;;
+            --) shift && break ;;
+            *) echo "ci/docs.sh does not know the option $1" && return 2 ;;
+        esac
+        shift
+    done
+    "$QUORATE_BIN/$binary" "$@"
+}
+
+# Runs `$command`, and fails unless it prints `$expected`. A command that shows no output must also succeed.
+check_command() {
+    [ -n "$command" ] || return 0
+    local status=0 output=$work/output.$((++checked)) actual pattern
+    eval "$command" >"$output" 2>&1 </dev/null || status=$?
+    actual=$(<"$output")
+    expected=$(printf '%s' "$expected")
+    pattern=$(sed -E 's/[][*?\\()|+@!]/\\&/g; s/\.\.\./*/g' <<<"$expected")
+    # A line of only `...` also matches no line at all.
+    pattern=$'\n'$pattern$'\n' && pattern=${pattern//$'\n*\n'/$'\n*'} && actual=$'\n'$actual$'\n'
+    # shellcheck disable=SC2053 # The right side is a pattern.
+    if [[ $command != *\& && ($actual != $pattern || ($status != 0 && -z $expected)) ]]; then
+        printf '%s: $ %s\n--- the page shows\n%s\n--- it printed (exit status %s)\n%s\n' \
+            "$page" "$command" "$expected" "$status" "$actual" >&2
+        exit 1
+    fi
+    command='' expected=''
+}
+
+check_page() {
+    local page=$1 line state=prose command='' expected='' terminator='' checked=0
+    shopt -s expand_aliases
+    while IFS= read -r -u 3 line; do
+        if [ "$state" = prose ]; then
+            [ "$line" != '```console' ] || state=block
+        elif [ -n "$terminator" ] || [[ $command == *\\ ]]; then
+            command+=$'\n'$line
+            [ "$line" != "$terminator" ] || terminator=''
+        elif [ "$line" = '```' ]; then
+            check_command
+            state=prose
+        elif [[ $line == '$ '* ]]; then
+            check_command
+            command=${line#'$ '}
+            [[ ! $command =~ \<\<\'([A-Z]+)\' ]] || terminator=${BASH_REMATCH[1]}
+        else
+            expected+=$line$'\n'
+        fi
+    done 3<"$root/$page"
+    [ "$checked" -gt 0 ] || { echo "$page has no commands" >&2 && exit 1; }
+    echo "$page: $checked commands print what the page shows"
+}
+
+if [ "${1:-}" = --inside ]; then
+    work=$2
+    ip link set lo up
+    mkdir -p "$work/checkout/target"
+    cd "$work/checkout"
+    cp -r "$root/scenarios" .
+    ln -s "$QUORATE_BIN" target/release
+    check_page "$3"
+    exit
+fi
+
+[ -n "${QUORATE_BIN:-}" ] || command cargo build --release --quiet --bin quorate --bin quoratectl
+[ -n "${SIM:-}" ] || command cargo build --release --quiet --package quorate-sim --features museum
+QUORATE_BIN=$(realpath "${QUORATE_BIN:-target/release}")
+SIM=$(realpath "${SIM:-target/release/quorate-sim}")
+export QUORATE_BIN SIM
+
+# The PID namespace stops every member that a page has started.
+private=(unshare --net --pid --fork --kill-child --mount-proc)
+[ "$EUID" = 0 ] || private+=(--map-root-user)
+if ! "${private[@]}" true; then
+    echo "skipped: the pages need network namespaces, which are not permitted here"
+    exit
+fi
+command -v ip >/dev/null || { apt-get update -qq && apt-get install -y -qq iproute2 >/dev/null; }
+
+[ $# -gt 0 ] || set -- README.md docs/getting-started.md docs/simulation/tutorial.md
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+for page in "$@"; do
+    timeout --signal=KILL 300 "${private[@]}" ci/docs.sh --inside "$(mktemp -d -p "$work")" "$page"
+done

@@ -1,0 +1,151 @@
+//! Checks the documentation: links, paths and tests that it names, and its size.
+//! `ci/docs.sh` runs the commands of the README and the tutorials.
+
+use std::path::{Path, PathBuf};
+
+const MAX_WORDS_PER_PAGE: usize = 2_000;
+const MAX_WORDS_IN_MANUAL: usize = 17_000;
+const MAX_COLUMNS: usize = 120;
+
+fn root() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
+}
+
+fn read(path: impl AsRef<Path>) -> String {
+    let path = root().join(path);
+    std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
+}
+
+/// The README and every page under `docs`.
+fn manual() -> Vec<PathBuf> {
+    let mut pages = vec![root().join("README.md")];
+    let mut pending = vec![root().join("docs")];
+    while let Some(path) = pending.pop() {
+        if path.is_dir() {
+            pending.extend(path.read_dir().unwrap().map(|entry| entry.unwrap().path()));
+        } else if path.extension() == Some("md".as_ref()) {
+            pages.push(path);
+        }
+    }
+    assert!(pages.len() > 20, "found only {pages:?}");
+    pages
+}
+
+fn all_pages() -> Vec<PathBuf> {
+    let others = [
+        "CHANGELOG.md",
+        "CONTRIBUTING.md",
+        "SECURITY.md",
+        "scenarios/README.md",
+    ];
+    [manual(), others.map(|page| root().join(page)).to_vec()].concat()
+}
+
+/// The anchor that GitHub generates for a heading.
+fn anchor(heading: &str) -> String {
+    let kept = heading.trim_start_matches('#').trim().chars();
+    kept.filter(|c| c.is_alphanumeric() || " -_".contains(*c))
+        .flat_map(char::to_lowercase)
+        .map(|c| if c == ' ' { '-' } else { c })
+        .collect()
+}
+
+#[test]
+fn every_link_resolves() {
+    let mut checked = 0;
+    for page in all_pages() {
+        let text = read(&page);
+        let links = text.split("](").skip(1);
+        let links = links.filter_map(|rest| rest.split(')').next());
+        for link in links.filter(|link| !link.contains("://")) {
+            let (path, heading) = link.split_once('#').unwrap_or((link, ""));
+            let path = match path {
+                "" => page.clone(),
+                path => page.with_file_name(path),
+            };
+            assert!(path.exists(), "{}: {link}", page.display());
+            if !heading.is_empty() {
+                let linked = read(&path);
+                let mut headings = linked.lines().filter(|line| line.starts_with('#'));
+                let exists = headings.any(|line| anchor(line) == heading);
+                assert!(exists, "{}: {link}", page.display());
+            }
+            checked += 1;
+        }
+    }
+    assert!(checked > 50, "found only {checked} links");
+}
+
+#[test]
+fn every_source_path_exists() {
+    let directories = "bench ci core ctl docs net proto scenarios server sim tools";
+    let mut checked = 0;
+    for page in all_pages() {
+        for quoted in read(&page).split('`').skip(1).step_by(2) {
+            let top = quoted.split_once('/').map_or("", |(top, _)| top);
+            // Capital letters mark a placeholder, such as `scenarios/NAME.toml`.
+            let is_plain = |c| matches!(c, 'a'..='z' | '0'..='9' | '/' | '.' | '_' | '-');
+            if directories.split(' ').any(|name| name == top) && quoted.chars().all(is_plain) {
+                assert!(root().join(quoted).exists(), "{}: {quoted}", page.display());
+                checked += 1;
+            }
+        }
+    }
+    assert!(checked > 50, "found only {checked} paths");
+}
+
+#[test]
+fn the_manual_stays_short() {
+    let mut total = 0;
+    for page in manual() {
+        let words = read(&page).split_whitespace().count();
+        assert!(words <= MAX_WORDS_PER_PAGE, "{}: {words}", page.display());
+        total += words;
+    }
+    assert!(total <= MAX_WORDS_IN_MANUAL, "the manual has {total} words");
+}
+
+/// Code blocks are exempt, because they show real output.
+#[test]
+fn prose_is_wrapped() {
+    for page in all_pages() {
+        for line in read(&page).split("```").step_by(2).flat_map(str::lines) {
+            let columns = line.chars().count();
+            assert!(columns <= MAX_COLUMNS, "{}: {line}", page.display());
+        }
+    }
+}
+
+fn assert_exists(test: &str) {
+    let Some((path, name)) = test.split_once("::") else {
+        let is_scenario = test.starts_with("scenarios/") && !read(test).is_empty();
+        assert!(is_scenario, "{test} is neither a test nor a scenario");
+        return;
+    };
+    let source = read(path);
+    let (before, _) = source
+        .split_once(&format!("fn {name}("))
+        .unwrap_or_else(|| panic!("{path} has no function {name}"));
+    let attribute = before.trim_end().trim_end_matches("async").trim_end();
+    assert!(attribute.ends_with(']'), "{test} has no test attribute");
+}
+
+/// On that page, a bug is a list item. Each of its tests follows on an indented line, in backticks,
+/// as `path::function` or as the path of a scenario.
+#[test]
+fn every_listed_etcd_bug_has_a_regression_test() {
+    let page = read("docs/internals/etcd-bugs.md");
+    let bugs: Vec<_> = page.split("\n- ").skip(1).collect();
+    assert!(bugs.len() > 50, "found only {} bugs", bugs.len());
+    for bug in bugs {
+        let tests: Vec<_> = bug
+            .lines()
+            .filter_map(|line| line.strip_prefix("  `"))
+            .map(|test| test.trim_end_matches('`'))
+            .collect();
+        assert!(!tests.is_empty(), "this bug names no test: {bug}");
+        for test in tests {
+            assert_exists(test);
+        }
+    }
+}
