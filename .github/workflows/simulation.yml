@@ -1,9 +1,6 @@
-# Simulation in the CI of whoever changes Quorate: copy this file to .github/workflows/simulation.yml.
-#
-# On every change the scenarios run over fixed seeds, so that a failure is the change's; each night some thousand seeds
-# that nobody has seen yet. What broke, in three sentences, and the command that shows it become the summary of the job; its
-# artefact has the seeds, the commit, the smallest scenario that fails so, a page and a trace. ci/simulation.sh does all
-# that, in any other CI as well.
+# Runs the scenarios with fixed seeds on every change, so that a failure is caused by that change, and thousands of new
+# seeds every night. Failure reports become the job summary. The artifact has the seeds, the commit, the shrunk scenario,
+# an HTML report and a trace. ci/simulation.sh produces all of these, and works in any other CI system too.
 name: simulation
 
 on:
