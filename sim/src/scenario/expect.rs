@@ -46,13 +46,13 @@ impl Expectations {
             return Ok(expectations);
         };
         if let Some(value) = table.take("pass") {
-            let expected = "an array of checkers such as [\"raft.*\", \"linearizable.read\"]";
+            let expected = "an array of properties such as [\"raft.*\", \"linearizable.read\"]";
             for item in value.array(expected)? {
-                let pattern = item.text("the name of a checker such as \"watch.*\"")?;
+                let pattern = item.text("a property ID or pattern such as \"watch.*\"")?;
                 if checkers(pattern).next().is_none() {
                     let known: Vec<_> = PROPERTIES.iter().map(|(name, _)| *name).collect();
                     return Err(item.error(format!(
-                        "found \"{pattern}\", which names no checker, expected some of {}",
+                        "\"{pattern}\" matches no property: expected a prefix followed by `*`, or one of {}",
                         known.join(", ")
                     )));
                 }
@@ -64,7 +64,7 @@ impl Expectations {
                 .iter()
                 .map(|point| (point.name, point.name))
                 .collect();
-            for item in value.array("an array of points such as [\"leader.changed\"]")? {
+            for item in value.array("an array of coverage points such as [\"leader.changed\"]")? {
                 expectations.sometimes.push(item.one_of(&points)?);
             }
         }
@@ -79,15 +79,15 @@ impl Expectations {
         let unchecked = self.pass.iter().flat_map(|pattern| checkers(pattern));
         let unchecked = unchecked
             .filter(|name| facts.get(name).copied().unwrap_or_default() == 0)
-            .map(|name| format!("the checker {name} compared nothing"));
+            .map(|name| format!("property {name} was never checked"));
         let absent = self.faults.iter().filter(|kind| count(kind) == 0);
-        let absent = absent.map(|kind| format!("the fault {kind} was never injected"));
+        let absent = absent.map(|kind| format!("fault {kind} was never injected"));
         let unreached = POINTS
             .iter()
             .filter(|point| self.sometimes.contains(&point.name) && count(point.count) == 0);
         let unreached = unreached.map(|point| {
             format!(
-                "the point {} was never reached: {}",
+                "coverage point {} was never reached ({})",
                 point.name, point.meaning
             )
         });

@@ -102,7 +102,11 @@ impl FaultSpec {
         let p_ppm = match table.take("p") {
             Some(value) => match value.number(Unit::Share)? {
                 Number::Fixed(ppm) => ppm,
-                _ => return Err(value.error("found a draw, expected a fixed share")),
+                _ => {
+                    return Err(value.error(
+                        "`p` must be a single probability from 0 to 1, not a range or `one_of`",
+                    ));
+                }
             },
             None => 1_000_000,
         };
@@ -110,7 +114,7 @@ impl FaultSpec {
         let every = table.number("every", Unit::Duration(MILLISECOND))?;
         if every.is_some() && (times.is_none() || matches!(from, Moment::When(..))) {
             return Err(table.error(
-                "found `every`, expected it only next to `repeat` and a `from` that is a time",
+                "`every` requires `repeat`, and a `from` that is a time rather than a condition",
             ));
         }
         table.finish()?;
@@ -158,7 +162,8 @@ pub(super) const CUTS: &[(&str, Cut)] = &[
 pub(super) const WAYS: &[(&str, Way)] = &[("both", Way::Both), ("out", Way::Out), ("in", Way::In)];
 
 fn read_id(value: Value<'_>, names: &Names<'_>) -> Result<String, ScenarioError> {
-    let expected = "an id of lower-case letters, digits and hyphens such as \"cut\"";
+    let expected =
+        "an ID such as \"cut\": a lowercase letter, then lowercase letters, digits or hyphens";
     let id = value.text(expected)?;
     let is_plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
     let is_word = id.starts_with(|letter: char| letter.is_ascii_lowercase());
@@ -170,12 +175,12 @@ fn read_id(value: Value<'_>, names: &Names<'_>) -> Result<String, ScenarioError>
         !number.is_empty() && number.bytes().all(|byte| byte.is_ascii_digit())
     };
     if ["cluster", "leader", "follower", "any", "not"].contains(&id) || is_member(id) {
-        return Err(value.error(format!(
-            "found the id \"{id}\", which already means something"
-        )));
+        return Err(value.error(format!("the fault ID \"{id}\" is reserved: choose another")));
     }
     if names.fault(id).is_some() {
-        return Err(value.error(format!("found the id \"{id}\" a second time")));
+        return Err(value.error(format!(
+            "duplicate fault ID \"{id}\": each fault needs its own"
+        )));
     }
     Ok(id.to_owned())
 }
@@ -190,19 +195,22 @@ fn read_links(table: &mut Table<'_>, row: &Row, names: &Names<'_>) -> Result<Lin
     let shape = table.named("shape", |value| {
         let cut = value.one_of(CUTS)?;
         if cut == Cut::Bridge && members < 3 {
-            return Err(value.error("found \"bridge\", which needs 3 members in every run"));
+            return Err(value.error(
+                "the shape \"bridge\" requires at least 3 members in every run: \
+                 raise `members` in [cluster]",
+            ));
         }
         Ok(cut)
     })?;
     if let Some(value) = table.take("size") {
         let is_split = |choice: &Choice<Cut>| choice.0.contains(&Cut::Split);
         if !shape.as_ref().is_some_and(is_split) {
-            return Err(value.error("found `size`, expected it only with `shape = \"split\"`"));
+            return Err(value.error("`size` requires `shape = \"split\"`"));
         }
         let size = value.number(Unit::Count(1, 4))?;
         if size.most() as u64 >= members {
             return Err(value.error(format!(
-                "found a part of {}, expected fewer than the {members} members of every run",
+                "`size` is too large: {} must be less than the smallest cluster size, which is {members}",
                 size.most()
             )));
         }
@@ -220,7 +228,8 @@ fn read_node(
     }
     let read = |value: Value<'_>| {
         let expected = format!(
-            "\"any\", \"leader\", \"follower\", \"m1\" to \"m{}\", \"ID.target\" or \"not ID.target\" of a fault above",
+            "\"any\", \"leader\", \"follower\", \"m1\" to \"m{}\", \"ID.target\" or \"not ID.target\", where \
+             ID names an earlier fault",
             names.members
         );
         let text = value.text(&expected)?;
@@ -248,7 +257,7 @@ fn read_when(
     value: Value<'_>,
     names: &Names<'_>,
 ) -> Result<(Predicate, Option<Number>), ScenarioError> {
-    let mut table = value.table("a moment".to_owned())?;
+    let mut table = value.table("the trigger".to_owned())?;
     let condition = table.require("when", "a condition such as \"leader.last > 20\"")?;
     let predicate = when::read(condition, names)?;
     let at_most = table.number("at_most", Unit::Duration(0))?;
@@ -271,7 +280,8 @@ fn read_from(table: &mut Table<'_>, around: &Surroundings<'_>) -> Result<Moment,
     let number = value.number(Unit::Duration(0))?;
     if number.least() >= around.safety_ns {
         return Err(value.error(format!(
-            "found a time after the safety phase, which ends at {} s at the latest: it would never begin",
+            "this fault would never start, because faults stop by {} s: use an earlier `from`, or raise \
+             `safety` in [time]",
             around.safety_ns as f64 / 1e9
         )));
     }
@@ -304,18 +314,20 @@ fn read_until(
             let until = value.number(Unit::Duration(1))?;
             let Moment::At(from) = from else {
                 return Err(value.error(
-                    "found a time, expected `for` with a length, since `from` is a condition",
+                    "`until` cannot be a time when `from` is a condition: use `for` with a duration",
                 ));
             };
             if until.least() <= from.most() {
-                return Err(value.error("found an end that is not after the beginning"));
+                return Err(value
+                    .error("`until` must be later than `from`, for every value in their ranges"));
             }
             found.push(Until::At(until));
         }
     }
     if found.len() > 1 {
-        return Err(table
-            .error("found more than one end, expected one of `for`, `until` and `restart_after`"));
+        return Err(table.error(
+            "the fault has more than one end: use only one of `for`, `until` and `restart_after`",
+        ));
     }
     Ok(found.pop().unwrap_or(match row.name {
         "crash" | "power-loss" => Until::For(Number::Between(50 * MILLISECOND, 2 * SECOND)),

@@ -61,7 +61,7 @@ pub(super) fn more_of(work: &Work) -> &'static [(&'static str, Unit)] {
 impl LoadSpec {
     pub(super) fn read(mut table: Table<'_>) -> Result<Self, ScenarioError> {
         let all: Vec<_> = Work::kinds().collect();
-        let kind = table.require("kind", "the kind of work")?;
+        let kind = table.require("kind", "the kind of workload")?;
         let work = kind.one_of(&all)?;
         let is_watch = matches!(work, Work::Watch(_));
         let count = |table: &mut Table<'_>, key, most, usual| {
@@ -133,7 +133,7 @@ fn read_pace(table: &mut Table<'_>, is_watch: bool) -> Result<Pace, ScenarioErro
     let rate = table.number("rate", Unit::Count(1, 100_000))?;
     match (pause, rate) {
         (Some(_), Some(_)) => {
-            Err(table.error("found both `rate` and `pause`, expected one of them"))
+            Err(table.error("`rate` and `pause` cannot be combined: use only one of them"))
         }
         (Some(pause), None) => Ok(Pace::Pause(pause)),
         (None, Some(rate)) => Ok(Pace::Rate(rate)),
@@ -151,7 +151,10 @@ fn read_start(value: Value<'_>) -> Result<Option<WatchStart>, ScenarioError> {
         "now" => Some(WatchStart::Now),
         "beginning" => Some(WatchStart::Beginning),
         "compacted" => Some(WatchStart::Compacted),
-        _ => match text.strip_prefix("head ").map(|rest| rest.split_at(1)) {
+        _ => match text
+            .strip_prefix("head ")
+            .and_then(|rest| rest.split_at_checked(1))
+        {
             Some(("-", rest)) => number(rest).map(|behind_max| WatchStart::Past { behind_max }),
             Some(("+", rest)) => {
                 let (first, last) = rest.split_once("..").unwrap_or((rest, rest));

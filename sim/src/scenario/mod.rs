@@ -88,7 +88,7 @@ impl Scenario {
             let message = error.message().replace('\n', ", ");
             source.error(error.span().unwrap_or(0..0), message)
         })?;
-        let root = Table::new(&source, "a scenario", 0..0, parsed.get_ref());
+        let root = Table::new(&source, "the scenario", 0..0, parsed.get_ref());
         Self::read_table(&source, root)
     }
 
@@ -96,10 +96,10 @@ impl Scenario {
         let format = root.require("format", "`format = 1`")?;
         let expected = Unit::Count(FORMAT, FORMAT);
         format.number(expected).map_err(|_| {
-            format.unexpected("1, the only version of the format that is known here")
+            format.unexpected("1, the only format version that this build supports")
         })?;
-        let name = root.require("name", "the name of the scenario")?;
-        let name = name.text("the name of the scenario")?.to_owned();
+        let name = root.require("name", "the scenario's name as a string")?;
+        let name = name.text("the scenario's name as a string")?.to_owned();
         let bases = [
             ("steady", Base::Steady),
             ("plain", Base::Plain),
@@ -125,7 +125,7 @@ impl Scenario {
             shell = skip.take("shell").map(reason).transpose()?;
             skip.finish()?;
         }
-        let no_load = root.error("found no [[load]], expected at least one");
+        let no_load = root.error("the scenario has no workload: add at least one [[load]] table");
         root.finish()?;
         if loads.is_empty() {
             return Err(no_load);

@@ -27,10 +27,13 @@ pub(super) struct SwarmSpec {
 impl SwarmSpec {
     pub(super) fn read(mut table: Table<'_>) -> Result<Self, ScenarioError> {
         let names: Vec<_> = KINDS.iter().map(|name| (*name, *name)).collect();
-        let value = table.require("kinds", "an array of kinds of faults")?;
-        let items = value.array("an array of kinds of faults")?;
+        let value = table.require(
+            "kinds",
+            "an array of fault kinds such as [\"crash\", \"partition\"]",
+        )?;
+        let items = value.array("an array of fault kinds such as [\"crash\", \"partition\"]")?;
         if items.is_empty() {
-            return Err(value.error("found no kinds, expected at least one"));
+            return Err(value.error("`kinds` is empty: list at least one fault kind"));
         }
         let kinds = items.iter().map(|item| item.one_of(&names));
         let kinds = kinds.collect::<Result<_, _>>()?;

@@ -71,7 +71,9 @@ impl<'s> Table<'s> {
         let found = self.take(key);
         found.ok_or_else(|| {
             let title = &self.title;
-            self.error(format!("{title} has no `{key}`, expected {expected}"))
+            self.error(format!(
+                "missing key `{key}` in {title}: expected {expected}"
+            ))
         })
     }
 
@@ -92,7 +94,7 @@ impl<'s> Table<'s> {
         let known = self.known.iter().map(|key| format!("`{key}`"));
         let known = known.collect::<Vec<_>>().join(", ");
         let message = format!(
-            "found the key `{name}`, expected of {} are {known}",
+            "unknown key `{name}` in {}: expected one of {known}",
             self.title
         );
         Err(self.source.error(span.clone(), message))
@@ -248,13 +250,14 @@ impl<'s> Value<'s> {
                 let [first, last] = ends[..] else {
                     let count = ends.len();
                     return Err(self.error(format!(
-                        "found an array of {count}, expected [first, last], between which is drawn"
+                        "found an array of length {count}, expected a range [min, max]; for a list of \
+                         choices, use {{ one_of = [..] }}"
                     )));
                 };
                 let range = (first.one_number(unit)?, last.one_number(unit)?);
                 if range.0 > range.1 {
                     return Err(self.error(format!(
-                        "found {} before {}, expected the smaller one first",
+                        "the range is reversed: {} is greater than {}; write it as [min, max]",
                         first.found(),
                         last.found()
                     )));
@@ -285,12 +288,12 @@ impl<'s> Value<'s> {
     }
 
     fn items_of_choice(&self) -> Result<Vec<Value<'s>>, ScenarioError> {
-        let mut table = self.table("a choice".to_owned())?;
+        let mut table = self.table("the inline table".to_owned())?;
         let value = table.require("one_of", "an array of values")?;
         let items = value.array("an array of values")?;
         table.finish()?;
         if items.is_empty() {
-            return Err(value.error("found nothing to choose from, expected at least one value"));
+            return Err(value.error("`one_of` is empty: list at least one value"));
         }
         Ok(items)
     }

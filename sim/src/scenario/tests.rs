@@ -59,42 +59,42 @@ fn format_and_name_must_be_there_and_known() {
     refused(
         "",
         expect![[r#"
-        x.toml:1:1: a scenario has no `format`, expected `format = 1`
+        x.toml:1:1: missing key `format` in the scenario: expected `format = 1`
          1 | 
            | ^"#]],
     );
     refused(
         "format = 2\n",
         expect![[r#"
-        x.toml:1:10: found 2, expected 1, the only version of the format that is known here
+        x.toml:1:10: found 2, expected 1, the only format version that this build supports
          1 | format = 2
            |          ^"#]],
     );
     refused(
         "format = \"1\"\n",
         expect![[r#"
-        x.toml:1:10: found "1", expected 1, the only version of the format that is known here
+        x.toml:1:10: found "1", expected 1, the only format version that this build supports
          1 | format = "1"
            |          ^^^"#]],
     );
     refused(
         "format = 1\n",
         expect![[r#"
-        x.toml:1:1: a scenario has no `name`, expected the name of the scenario
+        x.toml:1:1: missing key `name` in the scenario: expected the scenario's name as a string
          1 | format = 1
            | ^"#]],
     );
     refused(
         "format = 1\nname = 7\n",
         expect![[r#"
-        x.toml:2:8: found 7, expected the name of the scenario
+        x.toml:2:8: found 7, expected the scenario's name as a string
          2 | name = 7
            |        ^"#]],
     );
     refused(
         "format = 1\nname = \"x\"\n",
         expect![[r#"
-        x.toml:1:1: found no [[load]], expected at least one
+        x.toml:1:1: the scenario has no workload: add at least one [[load]] table
          1 | format = 1
            | ^"#]],
     );
@@ -105,35 +105,35 @@ fn unknown_keys_are_refused() {
     refused_with(
         "rte = 7\n",
         expect![[r#"
-        x.toml:5:1: found the key `rte`, expected of [[load]] are `kind`, `clients`, `keys`, `value_bytes`, `target`, `pause`, `rate`
+        x.toml:5:1: unknown key `rte` in [[load]]: expected one of `kind`, `clients`, `keys`, `value_bytes`, `target`, `pause`, `rate`
          5 | rte = 7
            | ^^^"#]],
     );
     refused(
         "format = 1\nname = \"x\"\ncolour = \"red\"\n",
         expect![[r#"
-            x.toml:3:1: found the key `colour`, expected of a scenario are `format`, `name`, `base`, `seed`, `chance`, `cluster`, `storage`, `disk`, `network`, `comparisons`, `clocks`, `time`, `load`, `fault`, `swarm`, `expect`, `skip`
+            x.toml:3:1: unknown key `colour` in the scenario: expected one of `format`, `name`, `base`, `seed`, `chance`, `cluster`, `storage`, `disk`, `network`, `comparisons`, `clocks`, `time`, `load`, `fault`, `swarm`, `expect`, `skip`
              3 | colour = "red"
                | ^^^^^^"#]],
     );
     refused_with(
         "[network]\ndelay = \"1ms\"\nlos = 0.5\n",
         expect![[r#"
-        x.toml:7:1: found the key `los`, expected of [network] are `delay`, `loss`, `repeat`, `overtake`, `bytes_per_second`, `queue`, `hold`
+        x.toml:7:1: unknown key `los` in [network]: expected one of `delay`, `loss`, `repeat`, `overtake`, `bytes_per_second`, `queue`, `hold`
          7 | los = 0.5
            | ^^^"#]],
     );
     refused_with(
         "[[fault]]\ndo = \"pause\"\nfrom = \"1s\"\nshape = \"halves\"\n",
         expect![[r#"
-        x.toml:8:1: found the key `shape`, expected of [[fault]] are `do`, `id`, `node`, `from`, `for`, `until`, `p`, `repeat`, `every`
+        x.toml:8:1: unknown key `shape` in [[fault]]: expected one of `do`, `id`, `node`, `from`, `for`, `until`, `p`, `repeat`, `every`
          8 | shape = "halves"
            | ^^^^^"#]],
     );
     refused_with(
         "[[fault]]\ndo = \"reset\"\nfrom = \"1s\"\nfor = \"1s\"\n",
         expect![[r#"
-        x.toml:8:1: found the key `for`, expected of [[fault]] are `do`, `id`, `node`, `from`, `p`, `repeat`, `every`
+        x.toml:8:1: unknown key `for` in [[fault]]: expected one of `do`, `id`, `node`, `from`, `p`, `repeat`, `every`
          8 | for = "1s"
            | ^^^"#]],
     );
@@ -144,28 +144,28 @@ fn values_of_the_wrong_type_or_unit_are_refused() {
     refused_with(
         "[network]\nloss = \"much\"\n",
         expect![[r#"
-        x.toml:6:8: found "much", expected a share from 0 to 1 such as 0.05
+        x.toml:6:8: found "much", expected a fraction from 0 to 1 such as 0.05
          6 | loss = "much"
            |        ^^^^^^"#]],
     );
     refused_with(
         "[network]\nloss = 1.5\n",
         expect![[r#"
-        x.toml:6:8: found 1.5, expected a share from 0 to 1 such as 0.05
+        x.toml:6:8: found 1.5, expected a fraction from 0 to 1 such as 0.05
          6 | loss = 1.5
            |        ^^^"#]],
     );
     refused_with(
         "[network]\ndelay = 5\n",
         expect![[r#"
-        x.toml:6:9: found 5, expected a duration such as "250ms" or "5s", which is not zero
+        x.toml:6:9: found 5, expected a nonzero duration such as "250ms" or "5s"
          6 | delay = 5
            |         ^"#]],
     );
     refused_with(
         "[network]\ndelay = \"5 ms\"\n",
         expect![[r#"
-        x.toml:6:9: found "5 ms", expected a duration such as "250ms" or "5s", which is not zero
+        x.toml:6:9: found "5 ms", expected a nonzero duration such as "250ms" or "5s"
          6 | delay = "5 ms"
            |         ^^^^^^"#]],
     );
@@ -186,28 +186,28 @@ fn values_of_the_wrong_type_or_unit_are_refused() {
     refused_with(
         "[cluster]\nmembers = [3, 4, 5]\n",
         expect![[r#"
-        x.toml:6:11: found an array of 3, expected [first, last], between which is drawn
+        x.toml:6:11: found an array of length 3, expected a range [min, max]; for a list of choices, use { one_of = [..] }
          6 | members = [3, 4, 5]
            |           ^^^^^^^^^"#]],
     );
     refused_with(
         "[cluster]\nmembers = [5, 3]\n",
         expect![[r#"
-        x.toml:6:11: found 5 before 3, expected the smaller one first
+        x.toml:6:11: the range is reversed: 5 is greater than 3; write it as [min, max]
          6 | members = [5, 3]
            |           ^^^^^^"#]],
     );
     refused_with(
         "[cluster]\nmembers = { one_of = [] }\n",
         expect![[r#"
-        x.toml:6:22: found nothing to choose from, expected at least one value
+        x.toml:6:22: `one_of` is empty: list at least one value
          6 | members = { one_of = [] }
            |                      ^^"#]],
     );
     refused_with(
         "[cluster]\nmembers = { any_of = [1] }\n",
         expect![[r#"
-        x.toml:6:11: a choice has no `one_of`, expected an array of values
+        x.toml:6:11: missing key `one_of` in the inline table: expected an array of values
          6 | members = { any_of = [1] }
            |           ^^^^^^^^^^^^^^^^"#]],
     );
@@ -243,20 +243,20 @@ fn unknown_names_are_refused_with_those_that_are_known() {
     refused_with(
         "[[fault]]\ndo = \"pause\"\nnode = \"m4\"\nfrom = \"1s\"\n",
         expect![[r#"
-        x.toml:7:8: found "m4", expected "any", "leader", "follower", "m1" to "m3", "ID.target" or "not ID.target" of a fault above
+        x.toml:7:8: found "m4", expected "any", "leader", "follower", "m1" to "m3", "ID.target" or "not ID.target", where ID names an earlier fault
          7 | node = "m4"
            |        ^^^^"#]],
     );
     refused_with(
         "[[fault]]\ndo = \"pause\"\nnode = \"cut.target\"\nfrom = \"1s\"\n",
         expect![[r#"
-        x.toml:7:8: found "cut.target", expected "any", "leader", "follower", "m1" to "m3", "ID.target" or "not ID.target" of a fault above
+        x.toml:7:8: found "cut.target", expected "any", "leader", "follower", "m1" to "m3", "ID.target" or "not ID.target", where ID names an earlier fault
          7 | node = "cut.target"
            |        ^^^^^^^^^^^^"#]],
     );
     begins_with(
         "[expect]\npass = [\"raft.*\", \"raff.*\"]\n",
-        "x.toml:6:19: found \"raff.*\", which names no checker, expected some of ",
+        "x.toml:6:19: \"raff.*\" matches no property: expected a prefix followed by `*`, or one of ",
     );
     begins_with(
         "[expect]\nsometimes = [\"leader.lost\"]\n",
@@ -269,70 +269,70 @@ fn what_cannot_be_is_refused() {
     refused_with(
         "rate = 5\npause = \"1s\"\n",
         expect![[r#"
-        x.toml:3:1: found both `rate` and `pause`, expected one of them
+        x.toml:3:1: `rate` and `pause` cannot be combined: use only one of them
          3 | [[load]]
            | ^^^^^^^^"#]],
     );
     refused_with(
         "[time]\nsafety = \"5s\"\n[[fault]]\ndo = \"pause\"\nfrom = \"6s\"\n",
         expect![[r#"
-        x.toml:9:8: found a time after the safety phase, which ends at 5 s at the latest: it would never begin
+        x.toml:9:8: this fault would never start, because faults stop by 5 s: use an earlier `from`, or raise `safety` in [time]
          9 | from = "6s"
            |        ^^^^"#]],
     );
     refused_with(
         "[[fault]]\ndo = \"pause\"\nfrom = \"3s\"\nuntil = \"2s\"\n",
         expect![[r#"
-        x.toml:8:9: found an end that is not after the beginning
+        x.toml:8:9: `until` must be later than `from`, for every value in their ranges
          8 | until = "2s"
            |         ^^^^"#]],
     );
     refused_with(
         "[[fault]]\ndo = \"pause\"\nfrom = \"3s\"\nuntil = \"4s\"\nfor = \"1s\"\n",
         expect![[r#"
-        x.toml:5:1: found more than one end, expected one of `for`, `until` and `restart_after`
+        x.toml:5:1: the fault has more than one end: use only one of `for`, `until` and `restart_after`
          5 | [[fault]]
            | ^^^^^^^^^"#]],
     );
     refused_with(
         "[[fault]]\ndo = \"pause\"\nfrom = \"1s\"\nevery = \"1s\"\n",
         expect![[r#"
-        x.toml:5:1: found `every`, expected it only next to `repeat` and a `from` that is a time
+        x.toml:5:1: `every` requires `repeat`, and a `from` that is a time rather than a condition
          5 | [[fault]]
            | ^^^^^^^^^"#]],
     );
     refused_with(
         "[[fault]]\ndo = \"pause\"\n",
         expect![[r#"
-        x.toml:5:1: [[fault]] has no `from`, expected a time such as "5s", or { when = "leader.last > 20" }
+        x.toml:5:1: missing key `from` in [[fault]]: expected a time such as "5s", or { when = "leader.last > 20" }
          5 | [[fault]]
            | ^^^^^^^^^"#]],
     );
     refused_with(
         "[[fault]]\ndo = \"partition\"\nshape = \"split\"\nsize = 3\nfrom = \"1s\"\n",
         expect![[r#"
-        x.toml:8:8: found a part of 3, expected fewer than the 3 members of every run
+        x.toml:8:8: `size` is too large: 3 must be less than the smallest cluster size, which is 3
          8 | size = 3
            |        ^"#]],
     );
     refused_with(
         "[cluster]\nmembers = [1, 5]\n[[fault]]\ndo = \"partition\"\nshape = \"bridge\"\nfrom = \"1s\"\n",
         expect![[r#"
-            x.toml:9:9: found "bridge", which needs 3 members in every run
+            x.toml:9:9: the shape "bridge" requires at least 3 members in every run: raise `members` in [cluster]
              9 | shape = "bridge"
                |         ^^^^^^^^"#]],
     );
     refused_with(
         "[[fault]]\nid = \"m1\"\ndo = \"pause\"\nfrom = \"1s\"\n",
         expect![[r#"
-        x.toml:6:6: found the id "m1", which already means something
+        x.toml:6:6: the fault ID "m1" is reserved: choose another
          6 | id = "m1"
            |      ^^^^"#]],
     );
     refused_with(
         "[[fault]]\nid = \"Cut it\"\ndo = \"pause\"\nfrom = \"1s\"\n",
         expect![[r#"
-        x.toml:6:6: found "Cut it", expected an id of lower-case letters, digits and hyphens such as "cut"
+        x.toml:6:6: found "Cut it", expected an ID such as "cut": a lowercase letter, then lowercase letters, digits or hyphens
          6 | id = "Cut it"
            |      ^^^^^^^^"#]],
     );
@@ -340,7 +340,7 @@ fn what_cannot_be_is_refused() {
     refused_with(
         &format!("{pause}{pause}"),
         expect![[r#"
-        x.toml:10:6: found the id "a" a second time
+        x.toml:10:6: duplicate fault ID "a": each fault needs its own
          10 | id = "a"
             |      ^^^"#]],
     );
@@ -359,49 +359,49 @@ fn conditions_are_refused_at_the_word_that_is_wrong() {
     refused_when(
         "",
         expect![[r#"
-        x.toml:11:18: found the end of the condition, expected a number, or what somebody shows such as `leader.last`
+        x.toml:11:18: found the end of the condition, expected a number or a variable such as `leader.last`
          11 | from = { when = "" }
             |                  ^"#]],
     );
     refused_when(
         "leader.last >",
         expect![[r#"
-        x.toml:11:30: found the end of the condition, expected a number, or what somebody shows such as `leader.last`
+        x.toml:11:30: found the end of the condition, expected a number or a variable such as `leader.last`
          11 | from = { when = "leader.last >" }
             |                              ^"#]],
     );
     refused_when(
         "leader.last > much",
         expect![[r#"
-        x.toml:11:32: found `much`, expected a number, or what somebody shows such as `leader.last`
+        x.toml:11:32: found `much`, expected a number or a variable such as `leader.last`
          11 | from = { when = "leader.last > much" }
             |                                ^^^^"#]],
     );
     refused_when(
         "leader.lst > 5",
         expect![[r#"
-        x.toml:11:25: found `lst` of leader, expected one of term, committed, applied, last, durable, revision, compacted, leads, runs, checkpoints, snapshots
+        x.toml:11:25: `leader` has no field `lst`: expected one of term, committed, applied, last, durable, revision, compacted, leads, runs, checkpoints, snapshots
          11 | from = { when = "leader.lst > 5" }
             |                         ^^^"#]],
     );
     refused_when(
         "b.target.last > 5",
         expect![[r#"
-        x.toml:11:18: found `b.target`, expected one of cluster, leader, m1, m2, m3, a, a.target (faults may speak of those before them)
+        x.toml:11:18: found `b.target`, expected one of cluster, leader, m1, m2, m3, a, a.target (a fault must be defined before it is referenced)
          11 | from = { when = "b.target.last > 5" }
             |                  ^^^^^^^^"#]],
     );
     refused_when(
         "a.last > 5",
         expect![[r#"
-        x.toml:11:20: found `last` of a, expected one of begun, over
+        x.toml:11:20: `a` has no field `last`: expected one of begun, over
          11 | from = { when = "a.last > 5" }
             |                    ^^^^"#]],
     );
     refused_when(
         "m4.last > 5",
         expect![[r#"
-        x.toml:11:18: found `m4`, expected one of cluster, leader, m1, m2, m3, a, a.target (faults may speak of those before them)
+        x.toml:11:18: found `m4`, expected one of cluster, leader, m1, m2, m3, a, a.target (a fault must be defined before it is referenced)
          11 | from = { when = "m4.last > 5" }
             |                  ^^"#]],
     );
@@ -419,6 +419,16 @@ fn conditions_are_refused_at_the_word_that_is_wrong() {
          11 | from = { when = "5" }
             |                  ^"#]],
     );
+}
+
+#[test]
+fn an_incomplete_watch_start_is_an_error() {
+    for start in ["head ", "head −3"] {
+        begins_with(
+            &format!("[[load]]\nkind = \"watch\"\nstart = \"{start}\"\n"),
+            &format!("x.toml:7:9: found \"{start}\", expected one of \"any\", "),
+        );
+    }
 }
 
 #[test]

@@ -207,7 +207,7 @@ fn read_term<'w, 't>(
     words: &'w Words<'t>,
 ) -> Result<(Term, &'w Words<'t>), ScenarioError> {
     let [(word, place), rest @ ..] = words else {
-        let expected = "a number, or what somebody shows such as `leader.last`";
+        let expected = "a number or a variable such as `leader.last`";
         return Err(missing(value, text, expected));
     };
     if let Ok(number) = word.parse::<i64>() {
@@ -242,9 +242,8 @@ fn read_shown(
     place: &Range<usize>,
 ) -> Result<(Subject, Field), ScenarioError> {
     let Some((who, what)) = word.rsplit_once('.') else {
-        let message = format!(
-            "found `{word}`, expected a number, or what somebody shows such as `leader.last`"
-        );
+        let message =
+            format!("found `{word}`, expected a number or a variable such as `leader.last`");
         return Err(value.error_within(place.clone(), message));
     };
     let member = names.member(who).map(Subject::Member);
@@ -260,7 +259,7 @@ fn read_shown(
     };
     let Some(subject) = subject else {
         let message = format!(
-            "found `{who}`, expected one of {} (faults may speak of those before them)",
+            "found `{who}`, expected one of {} (a fault must be defined before it is referenced)",
             names.subjects()
         );
         return Err(value.error_within(place.start..place.start + who.len(), message));
@@ -269,7 +268,7 @@ fn read_shown(
     let Some((_, field)) = field else {
         let known: Vec<_> = fields.iter().map(|(name, _)| *name).collect();
         let message = format!(
-            "found `{what}` of {who}, expected one of {}",
+            "`{who}` has no field `{what}`: expected one of {}",
             known.join(", ")
         );
         return Err(value.error_within(place.start + who.len() + 1..place.end, message));
