@@ -1,10 +1,12 @@
-//! A lock on a lease is no lock: its holder may stand still for longer than the lease lives, and go on as if it held it.
+//! Shows why a lease-based lock needs a fencing token. The holder can pause for longer than the
+//! lease's TTL, and then continue as if it still held the lock.
 //!
-//! Workers count under a lock. The first version writes when it believes that it holds the lock; the second hands its
-//! fencing token (the revision at which it took the lock) to the store with every write.
+//! Workers increment a counter under a lock. The fenced version makes each write conditional on
+//! its fencing token, the revision at which it acquired the lock. The unfenced version just writes.
 //!
-//! `cargo run --release -p quorate-sim --example lock_without_fencing` looks for a seed with which the first one loses an
-//! addition. It ends with the smallest such run, a page of it, and the command that repeats it.
+//! `cargo run --release -p quorate-sim --example lock_without_fencing` finds a seed where the
+//! unfenced version loses an update. It shrinks that run, writes an HTML report, and prints the
+//! command that reproduces it.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -31,7 +33,7 @@ fn put(key: &'static str, value: String, lease: i64) -> pb::RequestOp {
     }
 }
 
-/// The lock as it was at this revision; 0 is a free lock.
+/// Checks that the lock key was last modified at `revision`. Revision 0 means that it is free.
 fn lock_is_at(revision: i64) -> pb::Compare {
     pb::Compare {
         result: CompareResult::Equal.into(),
@@ -42,7 +44,7 @@ fn lock_is_at(revision: i64) -> pb::Compare {
     }
 }
 
-/// Takes the lock for as long as the lease lives; gives the fencing token.
+/// Acquires the lock under `lease`, and returns the fencing token.
 async fn lock(client: &Client, lease: i64) -> Result<i64, Error> {
     client.grant(lease, TTL_SECONDS).await?;
     loop {
@@ -60,7 +62,7 @@ async fn lock(client: &Client, lease: i64) -> Result<i64, Error> {
     }
 }
 
-/// Adds one under the lock. Says whether it did.
+/// Increments the counter while holding the lock. Returns whether the write was applied.
 async fn add(client: &Client, lease: i64, fenced: bool) -> Result<bool, Error> {
     let token = lock(client, lease).await?;
     let count = client.get(COUNT).await?;
@@ -78,12 +80,12 @@ async fn add(client: &Client, lease: i64, fenced: bool) -> Result<bool, Error> {
         failure: Vec::new(),
     };
     let written = client.txn(write).await?.succeeded;
-    // One that has expired need not be ended.
+    // This fails harmlessly if the lease has already expired.
     let _ = client.revoke(lease).await;
     Ok(written)
 }
 
-/// What was added must be in the count.
+/// Checks that the counter includes every increment that succeeded.
 fn no_addition_is_lost(cluster: &mut Cluster, fenced: bool) {
     let added = Rc::new(Cell::new(0));
     let rounds = cluster.draw("rounds", 1..=6) as i64;
@@ -100,18 +102,18 @@ fn no_addition_is_lost(cluster: &mut Cluster, fenced: bool) {
     cluster.inject_faults(Duration::from_secs(1));
     assert!(
         cluster.run_until_idle(Duration::from_secs(600)),
-        "the workers end"
+        "the workers did not finish within ten simulated minutes"
     );
     cluster.end_faults();
     let client = cluster.client();
     let count = cluster.block_on(async move { client.get(COUNT).await });
-    let count = count.expect("a healthy cluster answers");
+    let count = count.expect("a healthy cluster serves reads");
     let count: u64 = count.map_or(0, |kv| {
         std::str::from_utf8(&kv.value).unwrap().parse().unwrap()
     });
     assert!(
         count >= added.get(),
-        "{} were added, and the count is {count}",
+        "Lost update: {} increments succeeded, but the counter is {count}",
         added.get()
     );
 }
@@ -120,7 +122,7 @@ fn main() {
     embedded::check("fencing", 0..100, |cluster| {
         no_addition_is_lost(cluster, true)
     });
-    println!("With a fencing token nothing is lost in 100 runs. Without one:");
+    println!("With a fencing token, 100 seeds lose no update. Now the same test without one:");
     embedded::check("lease_alone", 0..100, |cluster| {
         no_addition_is_lost(cluster, false)
     });
@@ -134,7 +136,7 @@ fn a_fencing_token_keeps_every_addition() {
 }
 
 #[test]
-#[should_panic(expected = "were added, and the count is")]
+#[should_panic(expected = "increments succeeded, but the counter is")]
 fn a_lease_alone_does_not() {
     embedded::check("lease_alone", 0..100, |cluster| {
         no_addition_is_lost(cluster, false)

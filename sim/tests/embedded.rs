@@ -393,7 +393,17 @@ fn what_a_failing_check_leaves() {
         made_of, "faults=none,plain=network+disks,rounds=1",
         "{case}"
     );
-    let page = std::fs::read_to_string(after(&lines, "The page: ")).unwrap();
+    let start = lines.iter().position(|line| line.starts_with("Anomaly:"));
+    let headline = &lines[start.expect("the report has a headline")..][..5];
+    let value = |line: usize, label| after(&headline[line..=line], label).trim();
+    assert!(value(1, "Evidence:").starts_with(said), "{headline:#?}");
+    assert_eq!(value(2, "Faults needed:"), "no random faults");
+    assert!(
+        value(3, "Where to look:").starts_with("sim/tests/embedded.rs:"),
+        "{headline:#?}"
+    );
+    assert_eq!(value(4, "Reproduce:"), last);
+    let page = std::fs::read_to_string(after(&lines, "HTML report: ")).unwrap();
     assert!(page.contains("an addition was lost") && page.contains("put count = 1"));
     assert!(!page.contains("<b>addition"), "a name is no markup");
 
@@ -412,7 +422,7 @@ fn a_cluster_without_a_check_tells_its_seed_and_makes_a_page_when_asked() {
     assert_eq!(lines.last().unwrap(), command);
     let again = fail("a_lone_cluster_fails", Some("11"));
     assert_eq!(again.last().unwrap(), command);
-    let page = std::fs::read_to_string(after(&again, "The page: ")).unwrap();
+    let page = std::fs::read_to_string(after(&again, "HTML report: ")).unwrap();
     assert!(page.contains("it was written") && page.contains("put k = v"));
 }
 

@@ -32,7 +32,7 @@ pub(super) fn seeds() -> Option<Range<u64>> {
     });
     assert!(
         range.is_some(),
-        "{SEEDS}={text} is no range of seeds: 0..1000 is one"
+        "invalid {SEEDS}={text}: expected a non-empty range such as 0..1000"
     );
     range
 }

@@ -74,31 +74,35 @@ impl FromStr for Case {
         let seed = parts.next().unwrap_or_default();
         let seed: u64 = seed
             .parse()
-            .map_err(|_| format!("{seed:?} is no seed: a number is expected"))?;
+            .map_err(|_| format!("{seed:?} is not a valid seed: expected a number"))?;
         let mut case = Self::from(seed);
         for part in parts {
             let wrong = |why: &str| format!("{part:?} {why}");
             let (name, value) = part
                 .split_once('=')
-                .ok_or_else(|| wrong("has no value: NAME=VALUE is expected"))?;
+                .ok_or_else(|| wrong("has no value: expected NAME=VALUE"))?;
             match name {
                 FAULTS if value == "none" => case.faults = Some(BTreeSet::new()),
                 FAULTS => {
                     let numbers = value.split('+').map(str::parse);
                     let numbers: Result<_, _> = numbers.collect();
-                    let expected = "is not understood: numbers such as 3+9, or none, are expected";
+                    let expected = "is invalid: expected fault numbers such as 3+9, or none";
                     case.faults = Some(numbers.map_err(|_| wrong(expected))?);
                 }
                 PLAINLY => {
                     for name in value.split('+') {
                         if !PLAIN.contains(&name) || !CHANCES.iter().any(|(it, _)| *it == name) {
-                            return Err(wrong("is not understood: network or disks is expected"));
+                            return Err(wrong(
+                                "is invalid: expected network, disks or network+disks",
+                            ));
                         }
                         case.chance = case.chance.without(name);
                     }
                 }
                 _ => {
-                    let value = value.parse().map_err(|_| wrong("has no number"))?;
+                    let value = value
+                        .parse()
+                        .map_err(|_| wrong("is invalid: expected a number"))?;
                     case.draws.insert(name.to_owned(), value);
                 }
             }
@@ -126,12 +130,12 @@ mod tests {
     #[test]
     fn what_is_no_case_is_refused_with_the_part_that_is_wrong() {
         for (text, part) in [
-            ("", "\"\" is no seed"),
-            ("x", "\"x\" is no seed"),
+            ("", "\"\" is not a valid seed"),
+            ("x", "\"x\" is not a valid seed"),
             ("7,", "\"\" has no value"),
-            ("7,faults=a", "\"faults=a\" is not understood"),
-            ("7,plain=clients", "\"plain=clients\" is not understood"),
-            ("7,rounds=many", "\"rounds=many\" has no number"),
+            ("7,faults=a", "\"faults=a\" is invalid"),
+            ("7,plain=clients", "\"plain=clients\" is invalid"),
+            ("7,rounds=many", "\"rounds=many\" is invalid"),
         ] {
             let error = text.parse::<Case>().expect_err(text);
             assert!(error.starts_with(part), "{error}");

@@ -71,7 +71,7 @@ pub fn check_seeds(name: &str, seeds: impl IntoIterator<Item = u64>, test: impl 
         for (held, seed) in seeds.enumerate() {
             if shown.elapsed() >= PROGRESS_EVERY {
                 shown = Instant::now();
-                eprintln!("{name}: {held} seeds hold");
+                eprintln!("{name}: {held} seeds passed");
             }
             if let Some((failing, payload)) = test.try_case(Case::from(seed)) {
                 test.report(&failing, |failing| test.shrink(failing), payload);
@@ -93,7 +93,7 @@ pub fn check_case(name: &str, case: &str, test: impl Fn(&mut Cluster)) {
     catch_panics();
     let run = |seed| test(&mut begun(seed));
     let case = case.parse();
-    let case = case.unwrap_or_else(|error| panic!("no case of {name}: {error}"));
+    let case = case.unwrap_or_else(|error| panic!("invalid case for {name}: {error}"));
     Test { name, run: &run }.check_case(case);
 }
 
@@ -156,7 +156,7 @@ impl Test<'_> {
                 if shown.get().elapsed() >= PROGRESS_EVERY {
                     shown.set(Instant::now());
                     let command = command(Some(self.name), &failing.case);
-                    let _ = writeln!(io::stderr(), "the smallest run so far: {command}");
+                    let _ = writeln!(io::stderr(), "Smallest failing run so far: {command}");
                 }
             },
         };
@@ -168,8 +168,9 @@ impl Test<'_> {
         let name = self.name;
         let Some((_, record)) = self.record(first) else {
             eprintln!(
-                "{name} fails with seed {}, but not when that is repeated. Something else than the seed decides: the order of \
-                 a HashMap, a clock, a thread, or what the test keeps from one run to the next.",
+                "{name} failed with seed {}, but did not fail the same way on a second run, so the test is \
+                 not deterministic. Check for HashMap iteration order, real clocks, threads, or state that \
+                 survives from one run to the next.",
                 first.case.seed
             );
             resume_unwind(payload);
@@ -185,9 +186,12 @@ impl Test<'_> {
             Ok(page) => {
                 let page = page.display();
                 let seed = first.case.seed;
-                let _ = writeln!(io::stderr(), "{name} fails with seed {seed}: see {page}");
+                let _ = writeln!(
+                    io::stderr(),
+                    "{name} failed with seed {seed}. HTML report: {page}"
+                );
             }
-            Err(error) => eprintln!("cannot write the page: {error}"),
+            Err(error) => eprintln!("cannot write the HTML report: {error}"),
         }
         let small = smaller(first);
         match self.record(&small) {
@@ -195,12 +199,12 @@ impl Test<'_> {
                 let report = report(&small, &record);
                 eprintln!("\n{}", report.text());
                 match report.leave() {
-                    Ok(page) => eprintln!("The page: {}", page.display()),
-                    Err(error) => eprintln!("cannot write the page: {error}"),
+                    Ok(page) => eprintln!("HTML report: {}", page.display()),
+                    Err(error) => eprintln!("cannot write the HTML report: {error}"),
                 }
-                eprintln!("{}", command(Some(name), &small.case));
+                eprintln!("To reproduce, run:\n{}", command(Some(name), &small.case));
             }
-            None => eprintln!("{}", command(Some(name), &first.case)),
+            None => eprintln!("To reproduce, run:\n{}", command(Some(name), &first.case)),
         }
         resume_unwind(payload);
     }

@@ -40,8 +40,10 @@ pub enum Error {
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NotSent => f.write_str("no member is there"),
-            Self::Unknown => f.write_str("no answer came: it may have been done"),
+            Self::NotSent => f.write_str("request not sent: no member is available"),
+            Self::Unknown => {
+                f.write_str("no response: the request may or may not have taken effect")
+            }
             Self::Refused(error) => error.fmt(f),
         }
     }

@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use super::{Cluster, Event, State, trial};
+use crate::cause::fault_label;
 use crate::record::{Place, What};
 
 /// How long most faults last, in the mean.
@@ -176,7 +177,11 @@ impl State {
                 Kind::TaskPause => format!("task {}", whom + 1),
                 _ => format!("m{}", whom + 1),
             };
-            let words = format!("{}: {whom}, at {at:.2} s, for {lasts:.2} s", kind.name());
+            let label = match kind {
+                Kind::TaskPause => "pause",
+                _ => fault_label(kind.name()),
+            };
+            let words = format!("{label} of {whom} at {at:.2} s for {lasts:.2} s");
             trial::on_fault(number, words);
         }
         let begins = What::FaultBegins(number as usize, kind.name());

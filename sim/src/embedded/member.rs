@@ -31,9 +31,9 @@ const CHECKPOINT_BYTES_MIN: u64 = 64 << 10;
 /// How long a checkpoint takes: the log grows meanwhile.
 const CHECKPOINT_NS: u64 = 50_000_000;
 /// Why its disk never refuses.
-pub(super) const INTACT: &str = "a disk without faults takes everything";
+pub(super) const INTACT: &str = "writes to a simulated disk without faults cannot fail";
 /// Why it can always be read.
-const KEPT: &str = "a disk without faults holds what was synced";
+const KEPT: &str = "a simulated disk without faults keeps all fsynced data";
 
 pub(super) struct Member {
     pub(super) id: MemberId,
@@ -329,7 +329,10 @@ impl State {
             Output::SendSnapshot { to, message } => self.send_snapshot(place, to, message),
             Output::Discard(install) => self.want_log_work(place, Work::Discard(install)),
             Output::Stop(reason) => {
-                assert!(reason.contains("removed"), "member {place} stops: {reason}");
+                assert!(
+                    reason.contains("removed"),
+                    "member {place} exited unexpectedly: {reason}"
+                );
                 self.end_process(place, false);
                 self.members[place].is_gone = true;
             }

@@ -38,7 +38,7 @@ impl Cluster {
     pub fn describe(&self, member: usize) -> Option<String> {
         let state = self.state.borrow();
         let Some(process) = &state.members.get(member)?.process else {
-            return Some(format!("m{} does not run", member + 1));
+            return Some(format!("m{} is not running", member + 1));
         };
         let status = process.node.status();
         let members = status.members.iter();

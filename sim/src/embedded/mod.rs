@@ -364,7 +364,9 @@ impl Cluster {
         });
         let end = self.now() + Duration::from_secs(3600);
         self.run_until(end, |_| output.borrow().is_some());
-        output.take().expect("the future ends within an hour")
+        output.take().expect(
+            "the future passed to `block_on` did not complete within one hour of simulated time",
+        )
     }
 
     /// The member that leads, counting from 0, if one does.
@@ -416,7 +418,11 @@ impl Cluster {
     /// If the range is empty, or the name has other letters than those of ASCII, digits, `_`, `-` and `.`.
     #[track_caller]
     pub fn draw(&self, name: &str, range: RangeInclusive<u64>) -> u64 {
-        assert!(case::is_name(name), "{name:?} cannot name a number");
+        assert!(
+            case::is_name(name),
+            "invalid name {name:?} for `draw`: use only ASCII letters, digits, `_`, `-` and `.`; \"faults\" \
+             and \"plain\" are reserved"
+        );
         let (least, most) = range.into_inner();
         let of_name = name
             .bytes()

@@ -7,6 +7,7 @@ use std::{env, fs, io, thread};
 use super::asked::CASE;
 use super::case::Case;
 use super::shrink::Failing;
+use crate::cause::Headline;
 use crate::page::{self, Findings, Need, Page};
 use crate::record::{Moment, Place, Record, What};
 use crate::run::Failure;
@@ -36,9 +37,10 @@ impl Report<'_> {
         let command = command(self.name, &self.small.case);
         let last = last(self.record, LAST_IN_FILE, |_| true);
         let text = format!(
-            "{}\n{}\nEverything that happened last:\n{last}\n{command}\n",
-            self.small.failure.message,
-            self.text()
+            "{}\nPanic message:\n{}\n\nLast events, including those inside members:\n{last}\n\
+             To reproduce, run:\n{command}\n",
+            self.text(),
+            self.small.failure.message
         );
         fs::write(folder.join("report.txt"), text)?;
         let faults = self.small.seen.faults.values().map(|words| page::Fault {
@@ -56,7 +58,7 @@ impl Report<'_> {
             other: None,
         };
         let file = folder.join("page.html");
-        page::write(
+        page::write_with_headline(
             &file,
             &Page {
                 title: &format!("{name}, seed {}", self.small.case.seed),
@@ -66,16 +68,42 @@ impl Report<'_> {
                 failure: Some(&self.small.failure),
                 findings,
             },
+            &self.headline(),
         )?;
         Ok(file)
     }
 
-    /// What is known, for the terminal.
+    /// The five labeled lines that start the report.
+    fn headline(&self) -> Headline {
+        let Failing {
+            case,
+            seen,
+            failure,
+        } = self.small;
+        // The panic's location has its own line, so the evidence is only the panic's message.
+        let mut headline = Headline::new(failure, self.record, command(self.name, case));
+        let prefix = format!("panicked at {} ", failure.way());
+        if let Some(rest) = headline.evidence.strip_prefix(&prefix) {
+            headline.evidence = rest.to_owned();
+        }
+        // Only the shrinker knows which random faults are needed. It lists them in the case.
+        if case.faults.is_some() {
+            let faults: Vec<_> = seen.faults.values().map(String::as_str).collect();
+            headline.faults = match faults.is_empty() {
+                true => "no random faults".to_owned(),
+                false => faults.join(" and "),
+            };
+        }
+        headline
+    }
+
+    /// The report for the terminal.
     pub(super) fn text(&self) -> String {
         let (first, small) = (self.first, self.small);
-        let name = self.name.unwrap_or("the test");
+        let name = self.name.map_or(String::new(), |name| format!("{name} "));
         let mut text = format!(
-            "{name} fails with seed {}, {} after the cluster began.\n",
+            "{}\n\nTest {name}failed with seed {} after {} of simulated time.\n",
+            self.headline(),
             first.case.seed,
             seconds(first.seen.now_ns)
         );
@@ -83,7 +111,10 @@ impl Report<'_> {
             let after = seconds(small.seen.now_ns);
             add(
                 &mut text,
-                format_args!("The smallest run that fails so takes {after}."),
+                format_args!(
+                    "The minimized run uses seed {} and fails after {after}.",
+                    small.case.seed
+                ),
             );
         }
         text += &self.made_of();
@@ -97,13 +128,13 @@ impl Report<'_> {
                 _ => is_users(event.place),
             }
         });
-        text + "\nWhat the test saw last:\n" + &last
+        text + "\nLast client operations and faults:\n" + &last
     }
 
     /// Numbers and faults.
     fn made_of(&self) -> String {
         let mut text = String::new();
-        let Failing { case, seen, .. } = self.small;
+        let seen = &self.small.seen;
         let draws = seen.draws.iter();
         let draws: Vec<_> = draws
             .map(|(name, (it, _))| format!("{name} = {it}"))
@@ -111,16 +142,11 @@ impl Report<'_> {
         if !draws.is_empty() {
             add(
                 &mut text,
-                format_args!("The test drew {}.", draws.join(", ")),
+                format_args!("Values from `draw`: {}.", draws.join(", ")),
             );
         }
-        let before = self.first.seen.faults.len();
-        match (seen.faults.len(), before) {
-            (_, 0) => {}
-            (0, _) => add(&mut text, "It needs no fault."),
-            _ if case.faults.is_none() => add(&mut text, "The faults:"),
-            (1, _) => add(&mut text, "It needs one fault:"),
-            (needed, _) => add(&mut text, format_args!("It needs {needed} faults:")),
+        if !seen.faults.is_empty() {
+            add(&mut text, "Random faults in this run:");
         }
         for words in seen.faults.values() {
             add(&mut text, format_args!("  {words}"));
@@ -137,7 +163,7 @@ fn last(record: &Record, count: usize, matters: impl Fn(Moment) -> bool) -> Stri
     for moment in moments.into_iter().rev() {
         let event = &record.events[moment];
         let words = match &event.what {
-            What::Breaks(..) => "here it shows".to_owned(),
+            What::Breaks(..) => "the test fails here".to_owned(),
             _ => record.tell(moment),
         };
         let (at, who) = (seconds(event.at_ns), record.place(event.place));
@@ -186,7 +212,7 @@ fn as_test(name: &str, case: &Case) -> String {
     let function: String = as_file(name).replace(['-', '.'], "_");
     format!(
         "#[test]\nfn {function}_{}() {{\n    embedded::check_case({name:?}, \"{case}\", |cluster| {{\n        \
-         // As in the test that failed.\n    }});\n}}\n",
+         // Paste the body of the failing test here.\n    }});\n}}\n",
         case.seed
     )
 }

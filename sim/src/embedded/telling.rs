@@ -81,13 +81,14 @@ impl Drop for Cluster {
                 };
                 eprintln!("\n{}", report.text());
                 match report.leave() {
-                    Ok(page) => eprintln!("The page: {}", page.display()),
-                    Err(error) => eprintln!("cannot write the page: {error}"),
+                    Ok(page) => eprintln!("HTML report: {}", page.display()),
+                    Err(error) => eprintln!("cannot write the HTML report: {error}"),
                 }
+                eprintln!("To reproduce, run:");
             }
             None => eprintln!(
-                "\nThe seed of the cluster is {seed}. `quorate_sim::embedded::check` finds the smallest case; a page of this \
-                 one is made by"
+                "\nThe simulated cluster used seed {seed}. To minimize failures automatically, wrap the test \
+                 in `quorate_sim::embedded::check`.\nTo reproduce this run and write an HTML report, run:"
             ),
         }
         eprintln!("{}", command(None, &seed.into()));
@@ -163,7 +164,7 @@ impl State {
         if self.told.is_on {
             let from = self.members[from].id;
             let event = self.happening(Place::Member(from), What::Sends(0));
-            let lost = is_cut.then_some("the link is cut");
+            let lost = is_cut.then_some("dropped by a partition");
             record::add(|record| record.note_sent((from, to, number), message, event, lost));
         }
     }
@@ -174,8 +175,8 @@ impl State {
             let (from, to_id) = (self.members[from].id, self.members[to].id);
             let event = self.happening(Place::Member(to_id), What::Hears(0));
             let is_there = self.members[to].is_up();
-            let lost = is_cut.then_some("the link is cut");
-            let lost = lost.or_else(|| (!is_there).then_some("nobody was there"));
+            let lost = is_cut.then_some("dropped by a partition");
+            let lost = lost.or_else(|| (!is_there).then_some("the receiver is down"));
             record::add(|record| record.arrive((from, to_id, number), event, lost));
         }
     }
@@ -342,8 +343,8 @@ fn in_words(ask: &Ask) -> words::Told {
         Ask::Propose(request) => return words::proposal(request),
         Ask::Read(range) => return words::range(range),
         Ask::Other(Request::LeaseRenew(lease)) => format!("renew lease {}", lease.0),
-        Ask::Other(Request::ChangeMembers(_)) => "change the members".to_owned(),
-        Ask::Other(_) => "something else".to_owned(),
+        Ask::Other(Request::ChangeMembers(_)) => "change membership".to_owned(),
+        Ask::Other(_) => "other request".to_owned(),
     };
     let keys: Vec<Span> = Vec::new();
     words::Told { text, keys }
