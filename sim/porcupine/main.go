@@ -15,7 +15,7 @@ import (
 
 func main() {
 	if len(os.Args) < 2 {
-		fail("usage: porcupine HISTORY [PAGE]")
+		fail("usage: porcupine HISTORY.json [REPORT.html]")
 	}
 	text, err := os.ReadFile(os.Args[1])
 	if err != nil {

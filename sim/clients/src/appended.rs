@@ -68,11 +68,15 @@ pub fn committed(logs: &BTreeMap<MemberId, Appended>, last: u64) -> Result<Vec<E
     for index in 1..=last {
         let entries: Vec<&Entry> = find(index);
         let Some(&entry) = entries.first() else {
-            let detail = format!("nobody has appended entry {index}, {last} are applied");
+            let detail = format!(
+                "no member has entry {index} in its Raft log, although the applied index is {last}"
+            );
             return Err(Violation::new("converge.equal", detail));
         };
         if let Some(other) = entries.iter().find(|other| **other != entry) {
-            let detail = format!("members have {entry:?} and {other:?}, {last} are applied");
+            let detail = format!(
+                "members have different entries at index {index} (applied index {last}): {entry:?} and {other:?}"
+            );
             return Err(Violation::new("raft.log-matching", detail));
         }
         committed.push(entry.clone());

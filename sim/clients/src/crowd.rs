@@ -120,7 +120,12 @@ impl Crowd {
                 self.watchers.extend(clients.map(|_| watch.start));
                 return Ok(());
             }
-            other => return Err(format!("the load {} does not exist here", other.name())),
+            other => {
+                return Err(format!(
+                    "the {} workload requires the core simulator",
+                    other.name()
+                ));
+            }
         };
         self.keys = self.keys.max(group.keys);
         self.value_bytes_max = self.value_bytes_max.max(group.value_bytes_max);

@@ -9,7 +9,7 @@ use quorate_sim::check::Violation;
 use quorate_sim::check::linearizability::{self, Read};
 use tokio::time::{Instant, sleep};
 
-use crate::judge::Judge;
+use crate::judge::{Judge, MISSED_EVENT};
 use crate::witness::Witness;
 
 /// How long members may take.
@@ -54,7 +54,11 @@ pub async fn settle(members: &[Asked], patience: &Patience) -> Result<u64, Viola
             match client.put(put).await {
                 Ok(_) => break,
                 Err(error) => {
-                    patience.check(|| format!("{name} takes no write: {error}"))?;
+                    patience.check(|| {
+                        format!(
+                            "{name} still does not accept writes after all faults healed: {error}"
+                        )
+                    })?;
                     sleep(patience.look).await;
                 }
             }
@@ -77,7 +81,16 @@ pub async fn settle(members: &[Asked], patience: &Patience) -> Result<u64, Viola
             return Ok(first.map_or(0, |(_, applied, _)| applied));
         }
         patience.check(|| {
-            format!("members do not agree on (index, applied, leases) or keep leases: {seen:?}")
+            let states = seen.iter().map(|(committed, applied, leases)| {
+                format!("committed {committed}, applied {applied}, {leases} leases")
+            });
+            format!(
+                "the members did not converge on one applied index with no leases left; \
+                 {} of {} responded: {}",
+                seen.len(),
+                members.len(),
+                states.collect::<Vec<_>>().join("; ")
+            )
         })?;
         before = seen;
         sleep(patience.rest).await;
@@ -132,7 +145,7 @@ pub async fn judge(
         judge
             .facts
             .expect("converge.equal", listed == expected, || {
-                format!("{name} lists the leases {listed:?}, the log says {expected:?}")
+                format!("{name} lists the leases {listed:?}, but the Raft log implies {expected:?}")
             })?;
     }
     compare_hashes(judge, members, patience).await?;
@@ -142,7 +155,7 @@ pub async fn judge(
             // A watcher may need a moment to connect again.
             Err(violation)
                 if violation.property == "watch.delivery"
-                    && violation.detail.contains("was never told")
+                    && violation.detail.starts_with(MISSED_EVENT)
                     && Instant::now() < patience.deadline =>
             {
                 sleep(patience.look * 10).await;
@@ -170,7 +183,16 @@ async fn compare_hashes(
         let are_comparable = hashes.iter().all(|hash| hash.1 == hashes[0].1);
         if are_comparable || Instant::now() >= patience.deadline {
             return judge.facts.expect("converge.equal", all_equal, || {
-                format!("members have the hashes {hashes:?}")
+                let hashes: Vec<_> = members
+                    .iter()
+                    .zip(&hashes)
+                    .map(|(Asked { name, .. }, (hash, compacted, revision))| {
+                        format!(
+                            "{name} has {hash:08x} at revision {revision}, compacted at {compacted}"
+                        )
+                    })
+                    .collect();
+                format!("HashKV differs between members: {}", hashes.join("; "))
             });
         }
         sleep(patience.look).await;

@@ -27,6 +27,10 @@ use quorate_sim::model::Model;
 
 use crate::history::{Answer, Call, History, Outcome, Request, Watched};
 
+/// Starts the violation for an event that a watch has not received. Callers retry on it, because
+/// the event may still be in flight.
+pub(crate) const MISSED_EVENT: &str = "a watch missed an event";
+
 /// Facts that are compared here only, by property.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Own(pub BTreeMap<&'static str, u64>);
@@ -150,13 +154,14 @@ impl Judge {
         let is_unique = matches!(call.request, Request::Put(_) | Request::Txn(_));
         if is_unique {
             self.own.expect("write.once", entries.len() <= 1, || {
-                format!("{call:?} stands at {entries:?}")
+                format!("one request was committed more than once, at Raft indexes {entries:?}: {call:?}")
             })?;
         }
         match &call.outcome {
             Outcome::NotSent if is_unique => {
                 self.own.expect("write.not-sent", entries.is_empty(), || {
-                    format!("{call:?} was never sent and stands at {entries:?}")
+                    format!("a request that was reported as not sent is in the Raft log at indexes {entries:?}: \
+                         {call:?}")
                 })?;
                 Ok(None)
             }
@@ -194,7 +199,7 @@ impl Judge {
         };
         let found = entries.iter().find(fits).copied();
         self.facts.expect("durable.ack", !entries.is_empty(), || {
-            format!("{call:?} is answered and not in the log")
+            format!("an acknowledged write is missing from the Raft log: {call:?}")
         })?;
         self.facts
             .expect("linearizable.write", found.is_some(), || {
@@ -202,7 +207,8 @@ impl Judge {
                     .iter()
                     .map(|index| ledger.get(*index).map(|entry| &entry.applied))
                     .collect();
-                format!("{call:?} stands at {entries:?}, must be after {floor_index}, expected {expected:?}")
+                format!("no Raft log entry after index {floor_index} explains the response to a write: {call:?} \
+                     is at indexes {entries:?}, with the results {expected:?}")
             })?;
         Ok(found.unwrap_or_default())
     }
@@ -214,7 +220,8 @@ impl Judge {
         floor_revision: i64,
     ) -> Result<(), Violation> {
         let Request::Range(request) = &call.request else {
-            let detail = format!("{call:?} is answered with a range");
+            let detail =
+                format!("a request that is not a range read received a range response: {call:?}");
             return Err(Violation::new("contract.answer", detail));
         };
         let revision = response.header.as_ref().map_or(0, |header| header.revision);
@@ -248,14 +255,20 @@ impl Judge {
                 Heard::Going => {}
                 Heard::Compacted(revision) => follow.next = revision,
                 Heard::Cancelled => {
-                    let detail = format!("{:?} is cancelled: {response:?}", watched.request);
+                    let detail = format!(
+                        "a watch was canceled unexpectedly: {:?} received {response:?}",
+                        watched.request
+                    );
                     return Err(Violation::new("watch.delivery", detail));
                 }
             }
         }
         let missed = follow.outstanding(&self.ledger).next().cloned();
         self.facts.expect("watch.delivery", missed.is_none(), || {
-            format!("{:?} was never told of {missed:?}", watched.request)
+            format!(
+                "{MISSED_EVENT}: {:?} never received {missed:?}",
+                watched.request
+            )
         })
     }
 
@@ -312,7 +325,7 @@ impl Judge {
             let due = last + u64::try_from(granted.ttl).unwrap_or_default() * 1_000_000_000;
             self.own.expect("lease.not-early", ended >= due, || {
                 format!(
-                    "lease {} is revoked by entry {index} at {ended} ns, its TTL of {} s ends at {due} ns",
+                    "lease {} was revoked by entry {index} at {ended} ns, but its TTL of {} s lasts until {due} ns",
                     asked.id, granted.ttl
                 )
             })?;

@@ -110,7 +110,9 @@ async fn follow(
             }
             let heard = match timeout(Duration::from_secs(3), watches.next()).await {
                 Err(_) => {
-                    witness.note(&format!("watcher {number} hears nothing"));
+                    witness.note(&format!(
+                        "watcher {number} received nothing for 3 s and requests progress"
+                    ));
                     watches.request_progress().await;
                     continue;
                 }

@@ -43,7 +43,7 @@ impl Accepted {
                     .insert(name.clone(), reason.clone())
                     .and(Some(&name))
                 {
-                    return Err(format!("listed twice: {name}"));
+                    return Err(format!("mutant listed twice: {name}"));
                 }
             }
         }
@@ -56,7 +56,7 @@ impl Accepted {
             let names = stale.into_iter().map(|name| format!("\n{name}"));
             let names = names.collect::<String>();
             return Err(format!(
-                "these are no mutants of the present sources:{names}"
+                "these accepted mutants no longer exist in the source; update or remove them:{names}"
             ));
         }
         Ok(Self(reasons))

@@ -91,7 +91,7 @@ impl Copy {
                 stays
             });
         }
-        Err("the mutants do not compile, whichever are left out".to_owned())
+        Err("the mutated source still does not compile after dropping the mutants that caused errors".to_owned())
     }
 
     /// The simulator that was built last, and the mutants that it holds.

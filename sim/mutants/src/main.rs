@@ -33,41 +33,43 @@ use results::{End, Results};
 use simulator::Simulator;
 use survey::Survey;
 
-/// Changes of the core in hundreds of small ways, and which of them the simulator does not notice.
+/// Mutation testing for the simulator. Makes hundreds of small changes to Quorate's core, one at a
+/// time, and reports the changes that the simulator fails to detect.
 #[derive(Debug, Parser)]
 #[command(name = "quorate-mutants", version)]
 struct Arguments {
-    /// How many of all possible mutants are made; always the same ones for the same code.
+    /// Number of mutants to sample. The same source always gives the same sample.
     #[arg(long, value_name = "N", default_value_t = 430)]
     count: usize,
-    /// Random runs that are looked at.
+    /// Number of random seeds to search.
     #[arg(long, value_name = "N", default_value_t = 400, value_parser = clap::value_parser!(u64).range(1..))]
     seeds: u64,
-    /// Seeds of each scenario that are looked at.
+    /// Number of seeds to search per scenario.
     #[arg(long, value_name = "N", default_value_t = 3)]
     scenario_seeds: u64,
-    /// Give a mutant up after so many million events.
+    /// Give up on a mutant after this many million simulated events.
     #[arg(long, value_name = "N", default_value_t = 4)]
     events: u64,
-    /// Processes at the same time [default: one a core].
+    /// Number of parallel processes [default: one per CPU core].
     #[arg(long, value_name = "N")]
     jobs: Option<usize>,
-    /// Only those whose place ends so, such as `consensus/mod.rs:480`, or contains it, such as `wal/`; may be repeated.
+    /// Test only mutants whose location ends with TEXT (`consensus/mod.rs:480`) or contains it
+    /// (`wal/`). Can be repeated.
     #[arg(long, value_name = "TEXT")]
     only: Vec<String>,
-    /// List the mutants and run nothing.
+    /// List the mutants without running them.
     #[arg(long)]
     list: bool,
-    /// Print what is known from earlier runs, and run nothing.
+    /// Print the results of earlier runs without running anything.
     #[arg(long)]
     known: bool,
-    /// Take the simulator that was built last, whatever has changed since.
+    /// Reuse the last build of the simulator, even if the source has changed.
     #[arg(long)]
     built: bool,
-    /// Run those, too, that were noticed in earlier runs.
+    /// Also retest the mutants that earlier runs killed.
     #[arg(long)]
     again: bool,
-    /// The directory of the workspace.
+    /// Root directory of the Quorate workspace.
     #[arg(long, value_name = "DIR", default_value = ".")]
     root: PathBuf,
 }
@@ -134,7 +136,7 @@ fn work(arguments: &Arguments) -> Result<bool, String> {
     );
     let percent = killed as f64 * 100.0 / of_all.max(1) as f64;
     say(format_args!(
-        "{killed} of {of_all} mutants noticed, {percent:.1} %"
+        "{killed} of {of_all} mutants killed ({percent:.1}%)"
     ));
     Ok((of_all - killed) * 100 <= of_all * SURVIVORS_PERCENT_MAX)
 }

@@ -72,18 +72,24 @@ impl End {
     }
 }
 
+/// The display name of a property, or of another cause of death, as the results file stores it.
+pub(crate) fn label(cause: &str) -> &str {
+    match cause {
+        "no end" => "timeout",
+        "no end of memory" => "out of memory",
+        other => other,
+    }
+}
+
 impl fmt::Display for End {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Killed { by, run, .. } => write!(f, "killed by {by} in {run}"),
+            Self::Killed { by, run, .. } => write!(f, "killed by {} in {run}", label(by)),
             Self::Unnoticed { runs, changed } => {
-                write!(
-                    f,
-                    "unnoticed in {runs} of the {changed} runs that it changes"
-                )
+                write!(f, "survived {runs} of the {changed} runs that it affects")
             }
-            Self::Unchanged => write!(f, "reached, and changes nothing in any run"),
-            Self::Unreached => write!(f, "never reached"),
+            Self::Unchanged => write!(f, "survived: reached, but affects no run"),
+            Self::Unreached => write!(f, "survived: never reached"),
         }
     }
 }
@@ -112,6 +118,6 @@ impl Results {
     pub(crate) fn add(&mut self, mutant: String, end: End) -> Result<(), String> {
         let written = writeln!(self.file, "{}", end.to_json(&mutant));
         self.ends.insert(mutant, end);
-        written.map_err(|error| format!("the results: {error}"))
+        written.map_err(|error| format!("cannot save the results: {error}"))
     }
 }

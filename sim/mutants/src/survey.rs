@@ -69,9 +69,9 @@ impl Survey {
                     .and_then(|it| Run::read(&it))
             });
             let runs = runs.collect::<Option<Vec<_>>>();
-            return Ok(Self::of(
-                runs.ok_or_else(|| format!("{} is damaged", file.display()))?,
-            ));
+            return Ok(Self::of(runs.ok_or_else(|| {
+                format!("{} is corrupt; delete it and run again", file.display())
+            })?));
         }
         let (said, heard) = std::sync::mpsc::channel();
         std::thread::scope(|scope| {
@@ -84,7 +84,9 @@ impl Survey {
                     });
                     let _ = match end {
                         Ok(End::Done) => Ok(()),
-                        other => said.send(Err(format!("the survey ended so: {other:?}"))),
+                        other => said.send(Err(format!(
+                            "the simulator stopped during the baseline runs: {other:?}"
+                        ))),
                     };
                 });
             }
@@ -97,13 +99,15 @@ impl Survey {
                     continue;
                 }
                 if !line["broken"].is_null() {
-                    return Err(format!("a run fails without any mutant: {line}"));
+                    return Err(format!(
+                        "a baseline run fails without any mutant; fix that first: {line}"
+                    ));
                 }
                 seen.extend(Run::read(&line));
                 text.push('\n');
                 text.push_str(&line.to_string());
                 if seen.len() % 50 == 0 {
-                    eprintln!("{} of {} runs looked at", seen.len(), runs.len());
+                    eprintln!("{} of {} baseline runs done", seen.len(), runs.len());
                 }
             }
             fs::write(file, text).map_err(|error| format!("{}: {error}", file.display()))?;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::find::Mutant;
 use crate::output::say;
-use crate::results::End;
+use crate::results::{End, label};
 
 /// What notices mutants in one family of properties.
 #[derive(Default)]
@@ -36,27 +36,29 @@ pub(crate) fn print(ends: &[(&Mutant, &End)], accepted: &[(&Mutant, &str)]) {
             *properties.entry(property).or_default() += 1;
         }
     }
-    say("properties      mutants  first  alone");
+    say("Mutants that each property group kills: in total, before any other group, and alone.");
+    say("group             total  first  alone");
     for (name, row) in &rows {
         let Row {
             broken,
             first,
             alone,
         } = row;
+        let name = label(name);
         say(format_args!(
             "{name:<14}  {broken:>7}  {first:>5}  {alone:>5}"
         ));
     }
     say("");
     for (property, count) in properties {
-        say(format_args!("{count:>4} break {property}"));
+        say(format_args!("{count:>4} killed by {}", label(property)));
     }
     let mut reasons: BTreeMap<&str, Vec<&Mutant>> = BTreeMap::new();
     for (mutant, reason) in accepted {
         reasons.entry(reason).or_default().push(mutant);
     }
     for (reason, mutants) in reasons {
-        say(format_args!("\nnot to be noticed: {reason}"));
+        say(format_args!("\nexpected to survive: {reason}"));
         mutants
             .iter()
             .for_each(|mutant| say(format_args!("  {mutant}")));

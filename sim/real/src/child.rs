@@ -14,15 +14,15 @@ use serde_json::{Value, json};
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct One {
-    /// A scenario file.
+    /// Scenario file.
     pub(crate) scenario: String,
-    /// The seed.
+    /// Seed to run.
     pub(crate) seed: u64,
-    /// The server.
+    /// Server binary.
     pub(crate) binary: PathBuf,
-    /// Where page, history and the servers' own logs go.
+    /// Directory for the HTML report, the client history and the server logs.
     pub(crate) out: PathBuf,
-    /// Seconds of load and faults, at most.
+    /// Maximum duration of the workload and faults, in seconds.
     #[arg(long)]
     pub(crate) cut: Option<u64>,
 }

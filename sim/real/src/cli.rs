@@ -18,7 +18,7 @@ use quorate_sim_real::world::doable;
 use serde_json::{Value, json};
 
 use crate::child::{One, run_child};
-use crate::table::{Cell, Row, print};
+use crate::table::{Cell, Row, describe, print};
 
 /// Seeds among which one is looked for that can be run here, if none is named.
 const SEEDS: Range<u64> = 0..20;
@@ -27,7 +27,7 @@ const SEEDS: Range<u64> = 0..20;
 #[command(
     name = "quorate-sim-real",
     version,
-    about = "Runs the simulator's scenarios on real processes in network namespaces"
+    about = "Run the simulator's scenarios against real server processes in network namespaces"
 )]
 struct Arguments {
     #[command(subcommand)]
@@ -36,34 +36,34 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Wanted {
-    /// Run scenarios in simulation and on real processes, and print a table.
+    /// Run scenarios both in simulation and against real processes, and print a table of results.
     Run(Run),
-    /// Run one seed of one scenario here, and print its report as JSON.
+    /// Run one seed of one scenario in this process, and print the result as JSON.
     #[command(hide = true)]
     One(One),
 }
 
 #[derive(Debug, clap::Args)]
 struct Run {
-    /// Scenario files, names of files in scenarios/, and directories.
+    /// Scenarios to run: files, directories, or names of files in scenarios/.
     #[arg(value_name = "SCENARIO|DIR", required = true)]
     scenarios: Vec<String>,
-    /// The seed [default: the scenario's own, or the first that can be run].
+    /// Seed to run [default: the scenario's own seed, or the first that real processes support].
     #[arg(long, value_name = "N")]
     seed: Option<u64>,
-    /// A server that takes etcd's flags; several are compared.
+    /// Server binary to test. It must accept etcd's flags. Repeat the flag to compare servers.
     #[arg(long, value_name = "PATH", required = true)]
     binary: Vec<PathBuf>,
-    /// Cut load and faults to so many seconds.
+    /// Stop the workload and faults after this many seconds.
     #[arg(long, value_name = "SECONDS")]
     cut: Option<u64>,
-    /// Runs at the same time.
+    /// Number of parallel runs.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=64))]
     jobs: u64,
-    /// Keep pages and histories in a folder here.
+    /// Directory for the HTML reports, client histories and server logs.
     #[arg(long, value_name = "DIR", default_value = "quorate-sim")]
     out: PathBuf,
-    /// Print one JSON object a run instead of the table.
+    /// Print one JSON object per run instead of the table.
     #[arg(long)]
     json: bool,
 }
@@ -95,7 +95,8 @@ impl Run {
         if rows.iter().any(|row| row.skipped.is_none()) {
             network::check().map_err(|error| {
                 format!(
-                    "real members need network namespaces, which are not permitted here: {error}"
+                    "cannot create the network namespaces that real processes need; run as root or enable \
+                     unprivileged user namespaces: {error}"
                 )
             })?;
         }
@@ -192,10 +193,15 @@ fn simulate(scenario: &Scenario, seed: u64) -> Cell {
     let command = format!("quorate-sim repro {seed} {}", scenario.file);
     Cell {
         verdict: failure.as_ref().map_or_else(
-            || "holds".to_owned(),
-            |failure| format!("FAILS {}", failure.checker),
+            || "passed".to_owned(),
+            |failure| format!("FAILED {}", failure.checker),
         ),
-        violated: failure.map(|failure| format!("in simulation, {failure}\n  {command}")),
+        violated: failure.map(|failure| {
+            format!(
+                "in simulation: {}\n  Reproduce: {command}",
+                describe(&failure.checker, &failure.message)
+            )
+        }),
     }
 }
 
@@ -203,11 +209,11 @@ fn simulate(scenario: &Scenario, seed: u64) -> Cell {
 fn tell(report: &Value, count: usize, all: usize, elapsed: Duration) {
     let text = |name: &str| report[name].as_str().unwrap_or_default().to_owned();
     let verdict = match text("verdict").as_str() {
-        "pass" => "holds".to_owned(),
-        _ => format!("FAILS {}", text("checker")),
+        "pass" => "passed".to_owned(),
+        _ => format!("FAILED {}", text("checker")),
     };
     eprintln!(
-        "{count}/{all} {} on {}: {verdict}, {} calls, {:.1} s; {:.0} s so far",
+        "{count}/{all} {} on {}: {verdict}, {} requests in {:.1} s ({:.0} s elapsed)",
         text("scenario"),
         text("server"),
         report["calls"],

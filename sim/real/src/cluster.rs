@@ -263,7 +263,7 @@ impl Cluster {
         let words = machine.process.last_words();
         machine.process.kill();
         machine.state = State::Down;
-        Some(format!("{} has ended ({status}): {words}", machine.name))
+        Some(format!("{} exited ({status}): {words}", machine.name))
     }
 
     /// Resets all connections of a machine.
@@ -375,5 +375,10 @@ fn used(folder: &Path) -> Result<u64, String> {
         .lines()
         .nth(1)
         .and_then(|line| line.trim().parse().ok());
-    used.ok_or_else(|| format!("{}: df says {text:?}", folder.display()))
+    used.ok_or_else(|| {
+        format!(
+            "cannot parse the output of df for {}: {text:?}",
+            folder.display()
+        )
+    })
 }

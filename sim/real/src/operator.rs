@@ -40,12 +40,12 @@ async fn ask_any<T>(
 ) -> Result<T, String> {
     let round = ANSWER * (u32::try_from(urls.len()).expect("a few members") + 1);
     until_by_attempts(what, round, async || {
-        let mut last = "there is no member to ask".to_string();
+        let mut last = "no member to send the request to".to_string();
         for url in urls {
             match tokio::time::timeout(ANSWER, ask(url)).await {
                 Ok(Ok(done)) => return Ok(done),
                 Ok(Err(error)) => last = error,
-                Err(_) => last = format!("{url}: no answer within {ANSWER:?}"),
+                Err(_) => last = format!("{url}: no response within {ANSWER:?}"),
             }
         }
         Err(last)
@@ -71,7 +71,7 @@ pub async fn add_learner(
         let found = members.find(|member| member.peer_urls.iter().any(|url| url == peer_url));
         found.map(|member| member.id)
     };
-    ask_any("a learner is added", urls, async |url| {
+    ask_any("adding a learner", urls, async |url| {
         let members = list(url).await?;
         if let Some(id) = own(&members) {
             return Ok((id, members));
@@ -83,7 +83,7 @@ pub async fn add_learner(
         };
         let response = client.member_add(request).await.map_err(text(url))?;
         let members = response.into_inner().members;
-        let id = own(&members).ok_or("the new member is not listed")?;
+        let id = own(&members).ok_or("the new member is missing from the member list")?;
         Ok((id, members))
     })
     .await
@@ -91,7 +91,7 @@ pub async fn add_learner(
 
 /// Makes a learner a voter, as soon as it is in sync.
 pub async fn promote(urls: &[String], id: u64) -> Result<(), String> {
-    ask_any("a learner is promoted", urls, async |url| {
+    ask_any("promoting a learner", urls, async |url| {
         let mut client = ClusterClient::new(channel(url)?);
         match client.member_promote(pb::MemberPromoteRequest { id }).await {
             Err(status) if !status.message().ends_with("only promote a learner member") => {
@@ -105,7 +105,7 @@ pub async fn promote(urls: &[String], id: u64) -> Result<(), String> {
 
 /// Removes a member.
 pub async fn remove(urls: &[String], id: u64) -> Result<(), String> {
-    ask_any("a member is removed", urls, async |url| {
+    ask_any("removing a member", urls, async |url| {
         let mut client = ClusterClient::new(channel(url)?);
         match client.member_remove(pb::MemberRemoveRequest { id }).await {
             Err(status) if !status.message().ends_with("member not found") => {
@@ -126,20 +126,20 @@ pub async fn status(url: &str) -> Result<pb::StatusResponse, String> {
 
 /// The id of the member that leads, by its own word.
 pub async fn leader(urls: &[String]) -> Result<u64, String> {
-    ask_any("a member leads", urls, async |url| {
+    ask_any("waiting for a leader", urls, async |url| {
         let status = status(url).await?;
         let own = status.header.map_or(0, |header| header.member_id);
         if own != 0 && own == status.leader {
             return Ok(own);
         }
-        Err(format!("{url} does not lead"))
+        Err(format!("{url} is not the leader"))
     })
     .await
 }
 
 /// Gives the leadership to a member.
 pub async fn move_leader(urls: &[String], target_id: u64) -> Result<(), String> {
-    ask_any("the leadership is moved", urls, async |url| {
+    ask_any("transferring leadership", urls, async |url| {
         let status = status(url).await?;
         if status.leader == target_id {
             return Ok(());
@@ -154,7 +154,7 @@ pub async fn move_leader(urls: &[String], target_id: u64) -> Result<(), String> 
 
 /// The revision of the newest write.
 pub async fn revision(urls: &[String]) -> Result<i64, String> {
-    ask_any("a linearizable read", urls, read).await
+    ask_any("waiting for a linearizable read", urls, read).await
 }
 
 /// A linearizable read by one member; the revision that it was answered from.
@@ -184,7 +184,7 @@ pub async fn put(url: &str, key: &str, value: &[u8]) -> Result<i64, String> {
 
 /// Forgets what was before a revision, everywhere.
 pub async fn compact(urls: &[String], revision: i64) -> Result<(), String> {
-    ask_any("old revisions are compacted", urls, async |url| {
+    ask_any("compacting", urls, async |url| {
         let mut client = KvClient::new(channel(url)?);
         let request = pb::CompactionRequest {
             revision,
@@ -202,7 +202,7 @@ pub async fn compact(urls: &[String], revision: i64) -> Result<(), String> {
 
 /// Has a member give back the room of what is compacted.
 pub async fn defragment(url: &str) -> Result<(), String> {
-    until("a member is defragmented", async || {
+    until("defragmenting a member", async || {
         let mut client = MaintenanceClient::new(channel(url)?);
         let done = client.defragment(pb::DefragmentRequest {}).await;
         done.map(|_| ()).map_err(text(url))
@@ -212,7 +212,7 @@ pub async fn defragment(url: &str) -> Result<(), String> {
 
 /// The alarms that are raised.
 pub async fn alarms(urls: &[String]) -> Result<Vec<pb::AlarmMember>, String> {
-    ask_any("alarms are listed", urls, async |url| {
+    ask_any("listing alarms", urls, async |url| {
         alarm(url, AlarmAction::Get, pb::AlarmMember::default()).await
     })
     .await
@@ -220,7 +220,7 @@ pub async fn alarms(urls: &[String]) -> Result<Vec<pb::AlarmMember>, String> {
 
 /// Ends one alarm.
 pub async fn disarm(urls: &[String], which: pb::AlarmMember) -> Result<(), String> {
-    ask_any("an alarm is ended", urls, async |url| {
+    ask_any("disarming an alarm", urls, async |url| {
         alarm(url, AlarmAction::Deactivate, which).await.map(|_| ())
     })
     .await

@@ -28,10 +28,12 @@ pub async fn until_by_attempts<T>(
         let last = match tokio::time::timeout(attempt_max, attempt()).await {
             Ok(Ok(done)) => return Ok(done),
             Ok(Err(error)) => error,
-            Err(_) => format!("no answer within {attempt_max:?}"),
+            Err(_) => format!("no response within {attempt_max:?}"),
         };
         if began.elapsed() > PATIENCE {
-            return Err(format!("{what}: not within {PATIENCE:?}: {last}"));
+            return Err(format!(
+                "{what}: timed out after {PATIENCE:?}; last attempt: {last}"
+            ));
         }
         tokio::time::sleep(PAUSE).await;
     }

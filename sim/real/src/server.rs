@@ -34,7 +34,7 @@ impl Server {
         // Members may run with another working directory or name space, so the path is whole.
         let binary = std::path::absolute(binary).map_err(|error| error.to_string())?;
         if !binary.is_file() {
-            return Err(format!("{}: there is no such program", binary.display()));
+            return Err(format!("server binary not found: {}", binary.display()));
         }
         let name = binary.file_name().unwrap_or_default();
         Ok(Self {

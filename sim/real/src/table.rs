@@ -1,5 +1,6 @@
 //! The table: a row for each scenario, a column for each world.
 
+use quorate_sim::check::Property;
 use serde_json::Value;
 
 /// A scenario.
@@ -24,15 +25,22 @@ impl Cell {
         let text = |name: &str| report[name].as_str().unwrap_or_default();
         if report["verdict"] == "pass" {
             return Self {
-                verdict: "holds".to_owned(),
+                verdict: "passed".to_owned(),
                 violated: None,
             };
         }
         let (server, checker) = (text("server"), text("checker"));
         let (message, page) = (text("message"), text("page"));
+        let report = match page {
+            "" => String::new(),
+            page => format!("\n  HTML report: {page}"),
+        };
         Self {
-            verdict: format!("FAILS {checker}"),
-            violated: Some(format!("on {server}, {checker}: {message}\n  see {page}")),
+            verdict: format!("FAILED {checker}"),
+            violated: Some(format!(
+                "on {server}: {}{report}",
+                describe(checker, message)
+            )),
         }
     }
 
@@ -41,6 +49,14 @@ impl Cell {
             verdict: format!("skipped: {reason}"),
             violated: None,
         }
+    }
+}
+
+/// Formats a failure, starting with the usual name of the anomaly if a property was violated.
+pub(crate) fn describe(checker: &str, message: &str) -> String {
+    match Property::find(checker) {
+        Some(property) => format!("{} ({checker}): {message}", property.anomaly()),
+        None => format!("{checker}: {message}"),
     }
 }
 
@@ -66,10 +82,10 @@ pub(crate) fn print(rows: &[Row], servers: &[&str]) {
     }
     let holds = |column: usize| {
         let cells = run.iter().filter_map(|row| row.cells.get(column));
-        cells.filter(|cell| cell.verdict == "holds").count()
+        cells.filter(|cell| cell.verdict == "passed").count()
     };
     let sums = titles.iter().enumerate();
-    let sums = sums.map(|(column, title)| format!("{} hold on {title}", holds(column)));
+    let sums = sums.map(|(column, title)| format!("{} passed on {title}", holds(column)));
     let sums = sums.collect::<Vec<_>>().join(", ");
     println!(
         "\n{} scenarios: {}, {} skipped",

@@ -17,9 +17,9 @@ fn what_real_machines_cannot_do_is_skipped_with_the_reason() {
     let text = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success(), "{output:?}");
     for reason in [
-        "skipped: fuse: power does not go within an operation of a disk here",
-        "skipped: all processes have one clock here",
-        "2 scenarios: 0 hold in simulation, 0 hold on sh, 2 skipped",
+        "skipped: fuse: power loss during a disk operation requires a simulated disk",
+        "skipped: real processes share one clock",
+        "2 scenarios: 0 passed in simulation, 0 passed on sh, 2 skipped",
     ] {
         assert!(text.contains(reason), "{reason}: {text}");
     }

@@ -26,7 +26,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 #[derive(Parser)]
 #[command(
     name = "quorate-sim-shell",
-    about = "Simulates whole members with their own async code"
+    about = "Simulate complete Quorate servers, including their async and gRPC code, on madsim"
 )]
 struct Arguments {
     #[command(subcommand)]
@@ -35,41 +35,42 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Wanted {
-    /// Run seeds.
+    /// Run a range of seeds.
     Run {
-        /// Scenario files, names of files in scenarios/, and directories; without any, everything is drawn from the seed.
+        /// Scenarios to run: files, directories, or names of files in scenarios/. Without any, the
+        /// seed chooses the cluster, workload and faults.
         #[arg(value_name = "SCENARIO|DIR")]
         scenarios: Vec<String>,
-        /// FIRST..LAST, the last one excluded.
+        /// Seeds to run, as FIRST..LAST. LAST is excluded.
         #[arg(long, value_parser = seeds)]
         seeds: (u64, u64),
-        /// Seeds at once.
+        /// Number of seeds to run in parallel.
         #[arg(long, default_value_t = 1)]
         jobs: usize,
-        /// One line of JSON a seed.
+        /// Print one JSON object per seed.
         #[arg(long)]
         json: bool,
     },
-    /// Run one seed with a readable trace.
+    /// Run one seed and print its trace.
     Repro {
-        /// The seed.
+        /// Seed to run.
         seed: u64,
         /// A scenario file, or the name of one in scenarios/.
         scenario: Option<String>,
     },
-    /// Run each seed in two processes and compare the hashes of the traces.
+    /// Check determinism: run each seed in two processes and compare the trace hashes.
     CheckDeterminism {
-        /// FIRST..LAST, the last one excluded.
+        /// Seeds to run, as FIRST..LAST. LAST is excluded.
         #[arg(long, value_parser = seeds)]
         seeds: (u64, u64),
-        /// Seeds at once.
+        /// Number of seeds to run in parallel.
         #[arg(long, default_value_t = 1)]
         jobs: usize,
     },
     /// Run one seed in this process and print its report as JSON.
     #[command(hide = true)]
     One {
-        /// The seed.
+        /// Seed to run.
         seed: u64,
         /// A scenario file.
         scenario: Option<String>,
@@ -84,7 +85,7 @@ fn seeds(text: &str) -> Result<(u64, u64), String> {
         let (first, last) = (first.parse().ok()?, last.parse().ok()?);
         (first < last).then_some((first, last))
     });
-    parsed.ok_or_else(|| "expected FIRST..LAST".to_owned())
+    parsed.ok_or_else(|| "expected a non-empty range such as 0..100".to_owned())
 }
 
 /// Runs the command.
@@ -123,7 +124,7 @@ fn one(seed: u64, scenario: Option<&str>, verbose: bool) -> ExitCode {
     // Not of the simulated world: real time, for a run that spins.
     std::thread::spawn(|| {
         std::thread::sleep(WALL_MAX);
-        eprintln!("the run hangs");
+        eprintln!("the run exceeded its wall-clock time limit and appears to hang");
         std::process::exit(1);
     });
     // A fresh thread, whose hash maps take their keys from the seed.
@@ -138,7 +139,7 @@ fn one(seed: u64, scenario: Option<&str>, verbose: bool) -> ExitCode {
     println!("{line}");
     let holds = line["verdict"] == "ok";
     if !holds && verbose {
-        println!("reproduce it: {}", repro(seed, scenario));
+        println!("Reproduce: {}", repro(seed, scenario));
     }
     if holds {
         ExitCode::SUCCESS
@@ -282,7 +283,7 @@ impl Sum {
             let text = |name: &str| line[name].as_str().unwrap_or_default().to_owned();
             let what = format!("{}: {}", text("property"), text("detail"));
             let again = repro(seed, line["scenario"].as_str());
-            eprintln!("seed {seed} {what}\n  reproduce it: {again}");
+            eprintln!("seed {seed} failed: {what}\n  Reproduce: {again}");
             self.failed.push((again, what));
         }
         if self.spoke.elapsed() > PROGRESS_INTERVAL {
@@ -314,7 +315,7 @@ impl Sum {
         };
         list("counts", &self.counts);
         list("faults", &self.faults);
-        list("facts", &self.facts);
+        list("checks", &self.facts);
         for (again, what) in &self.failed {
             let short: String = what.chars().take(200).collect();
             println!("FAILED {short}\n  {again}");
@@ -349,7 +350,7 @@ fn run_all(subjects: &Subjects, jobs: usize, as_json: bool) -> ExitCode {
     }
     let absent = subjects.never_injected(&sum.faults);
     for fault in &absent {
-        eprintln!("the fault {fault} was never injected");
+        eprintln!("fault {fault} was never injected");
     }
     if sum.failed.is_empty() && absent.is_empty() {
         ExitCode::SUCCESS
@@ -370,7 +371,7 @@ fn check_determinism(seeds: (u64, u64), jobs: usize) -> ExitCode {
     let mut differing = differing.into_inner().expect("no thread panics");
     differing.sort_unstable();
     println!(
-        "{} seeds in two processes each, {} differ",
+        "{} seeds run twice, {} nondeterministic",
         seeds.1 - seeds.0,
         differing.len()
     );
@@ -401,7 +402,7 @@ fn first_difference(seed: u64) -> String {
         .zip(other.lines())
         .find(|(one, other)| one != other);
     match differs {
-        Some((one, other)) => format!("{one}\n      against {other}"),
-        None => "the traces are equal this time".to_owned(),
+        Some((one, other)) => format!("{one}\n      versus {other}"),
+        None => "the difference did not recur when the seed was traced".to_owned(),
     }
 }

@@ -122,7 +122,7 @@ async fn start(machine: usize) -> bool {
         Err(error) if error.to_string().ends_with("input/output error") => false,
         // A sector that is half written is damage: it is refused, and an operator repairs it.
         Err(error) if world::with(|world| world.disks[machine].is_spoilt()) => {
-            world::note(|| format!("m{machine} refuses what its disk holds: {error}"));
+            world::note(|| format!("m{machine} refuses to start from its damaged disk: {error}"));
             world::with(|world| {
                 world.disks[machine].repair();
                 *world.faults.entry("damage-refused").or_default() += 1;
@@ -130,7 +130,7 @@ async fn start(machine: usize) -> bool {
             false
         }
         Err(error) => {
-            let detail = format!("m{machine} does not start: {error}");
+            let detail = format!("m{machine} cannot start: {error}");
             world::violated(Violation::new("converge.live", detail));
             true
         }
@@ -230,7 +230,7 @@ impl Cluster {
 
     /// Asks a process to stop.
     pub fn stop(&mut self, machine: usize) {
-        world::note(|| format!("m{machine} is asked to stop"));
+        world::note(|| format!("m{machine} receives SIGINT"));
         Handle::current().send_ctrl_c(self.id(machine));
         self.members[machine].state = State::Stopping;
         self.members[machine].starts = world::with(|world| world.starts[machine]);
@@ -250,14 +250,14 @@ impl Cluster {
 
     /// Lets a process stand still.
     pub fn pause(&mut self, machine: usize) {
-        world::note(|| format!("m{machine} stands still"));
+        world::note(|| format!("m{machine} is paused"));
         Handle::current().pause(self.id(machine));
         self.members[machine].state = State::Paused;
     }
 
     /// Lets it go on.
     pub fn resume(&mut self, machine: usize) {
-        world::note(|| format!("m{machine} goes on"));
+        world::note(|| format!("m{machine} resumes"));
         Handle::current().resume(self.id(machine));
         self.members[machine].state = State::Up;
     }

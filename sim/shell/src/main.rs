@@ -7,6 +7,6 @@ fn main() -> std::process::ExitCode {
 
 #[cfg(not(madsim))]
 fn main() -> std::process::ExitCode {
-    eprintln!("this binary simulates nothing without --cfg madsim: use cargo sim-shell");
+    eprintln!("quorate-sim-shell must be built with --cfg madsim; run it with `cargo sim-shell`");
     std::process::ExitCode::from(2)
 }

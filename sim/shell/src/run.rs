@@ -119,7 +119,7 @@ async fn live(seed: u64, options: &Options, ending: &mut Ending) -> Result<(), V
         rest: Duration::from_secs(10),
     };
     while !faults.heal(&mut cluster) {
-        patience.check(|| "a process does not end".to_owned())?;
+        patience.check(|| "a member did not finish shutting down".to_owned())?;
         sleep(LOOK_INTERVAL).await;
     }
     witness.end();

@@ -27,7 +27,9 @@ pub fn options(scenario: &Scenario, seed: u64) -> Result<Options, String> {
     }
     let wanted = scenario.options(seed);
     if scenario.case(seed).policies != Policies::default() {
-        return Err("leaders do nothing by themselves here".to_owned());
+        return Err(
+            "automatic membership and leadership policies require the core simulator".to_owned(),
+        );
     }
     check_world(&wanted)?;
     wanted.plan.iter().try_for_each(check_fault)?;
@@ -51,10 +53,12 @@ pub fn options(scenario: &Scenario, seed: u64) -> Result<Options, String> {
     wanted.load.groups.iter().try_for_each(check_group)?;
     options.crowd = Crowd::of(&wanted.load.groups)?;
     if options.crowd.callers.is_empty() {
-        return Err("nobody writes or reads".to_owned());
+        return Err("the workload has no clients that read or write".to_owned());
     }
     if options.crowd.callers.len() > CLIENTS_MAX {
-        return Err(format!("at most {CLIENTS_MAX} clients read and write here"));
+        return Err(format!(
+            "the shell tier supports at most {CLIENTS_MAX} clients that read and write"
+        ));
     }
     Ok(options)
 }
@@ -62,24 +66,39 @@ pub fn options(scenario: &Scenario, seed: u64) -> Result<Options, String> {
 fn check_world(wanted: &Wanted) -> Result<(), String> {
     let network = &wanted.network;
     let ills = [
-        (network.loss_ppm > 0, "TCP does not lose messages"),
-        (network.repeat_ppm > 0, "TCP does not repeat messages"),
-        (network.overtake_ppm > 0, "TCP keeps the order of messages"),
-        (network.bandwidth > 0, "bandwidth is not limited here"),
+        (
+            network.loss_ppm > 0,
+            "the shell tier uses TCP, which does not lose messages",
+        ),
+        (
+            network.repeat_ppm > 0,
+            "the shell tier uses TCP, which does not duplicate messages",
+        ),
+        (
+            network.overtake_ppm > 0,
+            "the shell tier uses TCP, which does not reorder messages",
+        ),
+        (
+            network.bandwidth > 0,
+            "the shell tier cannot limit bandwidth",
+        ),
         (
             network.queue_max != u32::MAX,
-            "queues are those of the server here",
+            "the shell tier cannot limit link queues",
         ),
         (
             wanted.clocks.rate_ppm > 0 || wanted.clocks.forget,
-            "there is one clock here",
+            "all members share one clock in the shell tier",
         ),
-        (wanted.disk.stall_ppm > 0, "single syncs do not stall here"),
-        (wanted.core_first, "everything heals at once here"),
         (
-            !wanted.pre_vote,
-            "members always ask before they campaign here",
+            wanted.disk.stall_ppm > 0,
+            "the shell tier cannot stall individual fsyncs",
         ),
+        (
+            wanted.core_first,
+            "the shell tier cannot heal only a quorum (`core_first`)",
+        ),
+        (!wanted.pre_vote, "the shell tier cannot disable pre-vote"),
     ];
     match ills.iter().find(|(is_wanted, _)| *is_wanted) {
         Some((_, reason)) => Err((*reason).to_owned()),
@@ -104,13 +123,13 @@ fn check_fault(fault: &Fault) -> Result<(), String> {
     };
     if !is_known {
         return Err(format!(
-            "the fault {name} does not exist here: {:?}",
+            "the shell tier does not support fault {name}: {:?}",
             fault.kind
         ));
     }
     if matches!(fault.until, Trigger::When { .. }) {
         return Err(format!(
-            "the end of {name} waits for something that is not seen here"
+            "the shell tier cannot evaluate the `until` condition of fault {name}"
         ));
     }
     let Trigger::When { predicate, .. } = &fault.from else {
@@ -123,17 +142,19 @@ fn check_fault(fault: &Fault) -> Result<(), String> {
     });
     match is_seen {
         true => Ok(()),
-        false => Err(format!("{name} waits for something that is not seen here")),
+        false => Err(format!(
+            "the shell tier cannot evaluate the `from` condition of fault {name}"
+        )),
     }
 }
 
 fn check_group(group: &Group) -> Result<(), String> {
     match &group.work {
         Work::Watch(watch) if !matches!(watch.start, None | Some(WatchStart::Beginning)) => {
-            Err("watches begin at the first revision here".to_owned())
+            Err("the shell tier supports only watches that start at the first revision".to_owned())
         }
         Work::Lock(_) | Work::Election(_) => Err(format!(
-            "the load {} does not exist here",
+            "the shell tier does not support the {} workload",
             group.work.name()
         )),
         _ => Ok(()),

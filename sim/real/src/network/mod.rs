@@ -128,8 +128,10 @@ impl Network {
     fn card(&self, name: &str) -> Result<Tun, String> {
         let _context = self.runtime().enter();
         let made = TunBuilder::new().name(name).tap().build();
-        let mut made = made.map_err(|error| format!("the card {name}: {error}"))?;
-        made.pop().ok_or_else(|| format!("there is no card {name}"))
+        let mut made =
+            made.map_err(|error| format!("cannot create the TAP device {name}: {error}"))?;
+        made.pop()
+            .ok_or_else(|| format!("the TAP device {name} was not created"))
     }
 
     fn plug(&self, host: u8, card: Tun) {
@@ -144,7 +146,7 @@ impl Network {
     /// A new host that reaches all others.
     pub fn add_host(&self) -> Result<Host, String> {
         let number = self.hosts.get() + 1;
-        assert!(number < OWN, "one network has room for a few members");
+        assert!(number < OWN, "too many members for one test network");
         self.hosts.set(number);
         let (name, address) = (format!("host{number}"), format!("10.77.0.{number}"));
         let card = self.card(&format!("port{number}"))?;

@@ -28,18 +28,20 @@ pub struct Doable {
 pub fn doable(scenario: &Scenario, seed: u64) -> Result<Doable, String> {
     let options = scenario.options(seed);
     if scenario.case(seed).policies != Policies::default() {
-        return Err("leaders do nothing by themselves here".to_owned());
+        return Err(
+            "automatic membership and leadership policies require the core simulator".to_owned(),
+        );
     }
     check_world(&options)?;
     options.plan.iter().try_for_each(check_fault)?;
     let crowd = Crowd::of(&options.load.groups)?;
     if crowd.callers.is_empty() && crowd.holders.is_empty() {
-        return Err("nobody writes or reads".to_owned());
+        return Err("the workload has no clients that read or write".to_owned());
     }
     let loses_power = |fault: &Fault| matches!(fault.kind, Kind::PowerLoss | Kind::PowerLossAll);
     let mut remarks = Vec::new();
     if options.final_power_loss || options.plan.iter().any(loses_power) {
-        remarks.push("power goes without a word to anybody, but what was written stays");
+        remarks.push("power loss is approximated: peers get no connection reset, but unsynced writes survive");
     }
     Ok(Doable {
         options,
@@ -81,23 +83,29 @@ fn check_world(options: &Options) -> Result<(), String> {
     let ills = [
         (
             options.clocks.rate_ppm > 0 || options.clocks.forget,
-            "all processes have one clock here",
+            "real processes share one clock",
         ),
-        (options.disk.stall_ppm > 0, "single syncs do not stall here"),
+        (
+            options.disk.stall_ppm > 0,
+            "fsync stalls require a simulated disk",
+        ),
         (
             options.quota_room_bytes.is_some(),
-            "nobody makes room in full databases here",
+            "quota recovery requires the core simulator",
         ),
         (
             comparisons.at_start
                 || !comparisons.everything.is_zero()
                 || comparisons.compactions.is_some(),
-            "members are not told to compare their data here",
+            "corruption checks require the core simulator",
         ),
-        (options.core_first, "everything heals at once here"),
+        (
+            options.core_first,
+            "healing only a quorum (`core_first`) requires the core simulator",
+        ),
         (
             options.election_ticks < ELECTION_TICKS_MIN,
-            "members want five heartbeats in an election timeout",
+            "real servers require `election_ticks` of at least 5",
         ),
     ];
     match ills.iter().find(|(is_wanted, _)| *is_wanted) {
@@ -123,18 +131,16 @@ fn check_fault(fault: &Fault) -> Result<(), String> {
         | Kind::Transfer
         | Kind::LostDisk
         | Kind::ReplaceMember => return check_triggers(fault),
-        Kind::Fuse(_) => "power does not go within an operation of a disk here",
-        Kind::SlowDisk(_) | Kind::StalledDisk => "disks take the time that they take here",
+        Kind::Fuse(_) => "power loss during a disk operation requires a simulated disk",
+        Kind::SlowDisk(_) | Kind::StalledDisk => "disk latency faults require a simulated disk",
         Kind::FailedSync
         | Kind::Rot(_)
         | Kind::LostWrite
         | Kind::MisdirectedWrite
-        | Kind::Alter(_) => "disks do what they are told here",
-        Kind::Suspend | Kind::ClockRate(_) | Kind::WallJump(_) => {
-            "all processes have one clock here"
-        }
-        Kind::UpdateUrls => "members keep their addresses here",
-        Kind::LoseQuorum => "the drill is on copies of simulated disks",
+        | Kind::Alter(_) => "disk errors and corruption require a simulated disk",
+        Kind::Suspend | Kind::ClockRate(_) | Kind::WallJump(_) => "real processes share one clock",
+        Kind::UpdateUrls => "peer URL changes require the core simulator",
+        Kind::LoseQuorum => "quorum recovery requires simulated disks",
     };
     Err(format!("{}: {reason}", fault.kind.name()))
 }
@@ -148,7 +154,7 @@ fn check_triggers(fault: &Fault) -> Result<(), String> {
         let mut shown = predicate.comparisons.iter().flat_map(terms);
         if shown.any(|term| term.shown.is_some_and(|(who, what)| !is_seen(who, what))) {
             return Err(format!(
-                "{} waits for what is not seen from outside: {}",
+                "fault {} has a condition on state that real servers do not expose: {}",
                 fault.name, predicate.text
             ));
         }

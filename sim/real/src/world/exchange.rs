@@ -24,7 +24,7 @@ pub(super) async fn exchange(
     let exchanged = try_exchange(&cluster, &journal, place, is_lost).await;
     exchanged.map_err(|error| {
         let name = cluster.borrow().name(place).to_owned();
-        Violation::new("converge.live", format!("{name} is not replaced: {error}"))
+        Violation::new("converge.live", format!("cannot replace {name}: {error}"))
     })
 }
 
@@ -44,15 +44,15 @@ async fn try_exchange(
         let others: Vec<_> = others.map(|other| cluster.client_url(other)).collect();
         (cluster.name(place).to_owned(), others)
     };
-    let id = until("members are listed", async || {
-        let mut last = "there is nobody to ask".to_owned();
+    let id = until("listing members", async || {
+        let mut last = "no member to send the request to".to_owned();
         for url in &others {
             match list(url).await {
                 Ok(members) => {
                     let found = members.iter().find(|member| member.name == name);
                     return found
                         .map(|member| member.id)
-                        .ok_or_else(|| format!("{name} is not listed"));
+                        .ok_or_else(|| format!("{name} is missing from the member list"));
                 }
                 Err(error) => last = error,
             }

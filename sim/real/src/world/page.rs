@@ -100,8 +100,8 @@ impl Ran {
         let words::Told { text, keys } = asked(&call.request);
         let answer = match &call.outcome {
             Outcome::Answered(answer) => Some(said(answer)),
-            Outcome::NotSent => Some("nobody could be asked".to_owned()),
-            Outcome::Refused(words) => Some(format!("refused: {words}")),
+            Outcome::NotSent => Some("not sent: no member is available".to_owned()),
+            Outcome::Refused(words) => Some(format!("rejected: {words}")),
             Outcome::Unknown(_) => None,
         };
         let header = match &call.outcome {
@@ -242,9 +242,9 @@ fn asked(request: &Request) -> words::Told {
     }
     match request {
         Request::Range(range) => words::range(range),
-        Request::KeepAlive(lease) => plain(format!("keep lease {lease} alive")),
-        Request::Lock(lock) => plain(format!("the lock for lease {}", lock.lease)),
-        Request::Unlock(unlock) => plain(format!("to unlock {}", words::short(&unlock.key))),
+        Request::KeepAlive(lease) => plain(format!("renew lease {lease}")),
+        Request::Lock(lock) => plain(format!("lock with lease {}", lock.lease)),
+        Request::Unlock(unlock) => plain(format!("unlock {}", words::short(&unlock.key))),
         other => plain(format!("{other:?}")),
     }
 }
@@ -252,10 +252,10 @@ fn asked(request: &Request) -> words::Told {
 fn said(answer: &Answer) -> String {
     match answer {
         Answer::Range(range) => words::found(range),
-        Answer::KeepAlive(0) => "there is no such lease".to_owned(),
-        Answer::KeepAlive(ttl) => format!("lasts {ttl} s again"),
-        Answer::Lock(lock) => format!("holds it by {}", words::short(&lock.key)),
-        Answer::Unlock(_) => "given back".to_owned(),
+        Answer::KeepAlive(0) => "lease not found".to_owned(),
+        Answer::KeepAlive(ttl) => format!("renewed, TTL {ttl} s"),
+        Answer::Lock(lock) => format!("locked with key {}", words::short(&lock.key)),
+        Answer::Unlock(_) => "unlocked".to_owned(),
         other => match other.clone().response() {
             Some(response) => words::response(&response),
             None => String::new(),

@@ -120,7 +120,7 @@ async fn live(order: &Order) -> Result<Ran, String> {
         .map(|place| cluster.client_url(place))
         .collect();
     for (place, url) in urls.iter().enumerate() {
-        let what = format!("{} serves", cluster.name(place));
+        let what = format!("waiting for {} to serve requests", cluster.name(place));
         until(&what, async || match cluster.ended(place) {
             Some(why) => Ok(Err(why)),
             None => operator::read(url).await.map(Ok),
