@@ -102,7 +102,7 @@ impl Summary {
         match kinds.len() {
             0 => "none".to_owned(),
             1..=3 => format!("{total} ({most})"),
-            kinds => format!("{total} of {kinds} kinds (most often {most})"),
+            kinds => format!("{total} ({kinds} kinds; most often {most})"),
         }
     }
 
@@ -244,6 +244,14 @@ impl<'a> Report<'a> {
             "Wall time:",
             format!("{seconds:.1} s ({rate:.1} seeds/s{speed})"),
         );
+        #[cfg(feature = "museum")]
+        if let Some(bug) = quorate_core::museum::present() {
+            let id = bug.id;
+            let text = format!(
+                "{id} was not caught; `quorate-sim museum {id}` runs a longer, targeted search"
+            );
+            row("Injected bug:", text);
+        }
         if !skipped.is_empty() {
             let names: Vec<_> = skipped.iter().map(|(name, _)| name.clone()).collect();
             row(
@@ -270,7 +278,7 @@ impl<'a> Report<'a> {
             .not_started()
             .map(|left| format!("; {} not run", number(left)));
         say(format_args!(
-            "FAILED: {} of {} in {:.1} s{}",
+            "FAILED: {} of {} (simulated in {:.1} s){}",
             number(self.failed() as u64),
             count(self.total().seeds, "seed"),
             elapsed.as_secs_f64(),

@@ -30,7 +30,7 @@ fn print_random(summary: &Summary) {
     say("\nFaults injected:");
     for (kind, count) in summary.faults() {
         match label(kind) {
-            same if same == kind => say(format_args!("  {count:>12}  {kind}")),
+            same if same == kind.replace('-', " ") => say(format_args!("  {count:>12}  {kind}")),
             label => say(format_args!("  {count:>12}  {kind} ({label})")),
         }
     }

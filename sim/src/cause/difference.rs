@@ -108,7 +108,10 @@ impl Difference {
         let (fails, passes) = (tell(&self.fails), tell(&self.passes));
         let event = match fails == passes {
             // What was decided there shows later.
-            true => format!("event {} is `{fails}` in both runs", self.event),
+            true => format!(
+                "the runs diverge at event {} (`{fails}`), but the trace shows it only later",
+                self.event
+            ),
             false => format!(
                 "event {} is `{fails}` in the failing run and `{passes}` in the passing run",
                 self.event

@@ -70,7 +70,7 @@ impl Origin {
             is_latent,
         } = self;
         let what = match is_latent {
-            true => "State first went wrong, unnoticed until later,",
+            true => "Before any check noticed, the state first became invalid",
             false => "The failure was detected",
         };
         let damage = record.plain(&damage.message);

@@ -28,14 +28,6 @@ pub fn first_look(failure: &Failure, record: &Record) -> String {
         rule(failure),
         record.plain(&failure.message)
     );
-    let mut active = Vec::new();
-    for event in &record.events {
-        match event.what {
-            What::FaultBegins(fault, kind) => active.push((fault, kind, event.at_ns, event.place)),
-            What::FaultEnds(fault) => active.retain(|(it, ..)| *it != fault),
-            _ => {}
-        }
-    }
     let last = record.events.last();
     let (end, at_ns) = last.map_or((0, 0), |event| (event.number, event.at_ns));
     let at = seconds(at_ns);
@@ -43,24 +35,40 @@ pub fn first_look(failure: &Failure, record: &Record) -> String {
         &mut text,
         format_args!("Detected after event {end}, at {at} of simulated time."),
     );
-    let active = active.iter().map(|(_, kind, at_ns, place)| {
-        let (kind, place) = (fault_label(kind), record.place(*place));
-        format!("{kind} ({place}, at {})", seconds(*at_ns))
-    });
-    let active = match active.collect::<Vec<_>>().join("; ") {
-        none if none.is_empty() => "none".to_owned(),
-        active => active,
-    };
-    add(
-        &mut text,
-        format_args!("Faults injected and not yet healed: {active}."),
-    );
+    add_injected_faults(&mut text, record);
     add(&mut text, "\nLast events before the failure:");
     add(&mut text, "   event     seconds  where      what");
     for moment in record.events.len().saturating_sub(EVENTS)..record.events.len() {
         add(&mut text, record.event_line(moment));
     }
     text
+}
+
+fn add_injected_faults(text: &mut String, record: &Record) {
+    let mut lines = Vec::new();
+    for event in &record.events {
+        let at = seconds(event.at_ns);
+        match event.what {
+            What::FaultBegins(fault, kind) => {
+                let (kind, place) = (fault_label(kind), record.place(event.place));
+                lines.push((fault, format!("  {kind} ({place}) at {at}")));
+            }
+            What::FaultEnds(fault) => {
+                if let Some((_, line)) = lines.iter_mut().rfind(|(it, _)| *it == fault) {
+                    *line += &format!(", ended at {at}");
+                }
+            }
+            _ => {}
+        }
+    }
+    let none = if lines.is_empty() { " none" } else { "" };
+    add(
+        text,
+        format_args!("Scheduled faults injected before the failure:{none}"),
+    );
+    for (_, line) in lines {
+        add(text, line);
+    }
 }
 
 /// The root-cause analysis of the minimized run `small`. The original run had `faults_before`

@@ -38,7 +38,7 @@ impl Debug {
             None => "passed".to_owned(),
         };
         say(format_args!(
-            "{} {verdict}. Type `help` for a list of commands.",
+            "{} {verdict}.\nType `help` for a list of commands.",
             subject.describe(self.seed)
         ));
         let is_typed = stdin().is_terminal();

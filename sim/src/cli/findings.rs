@@ -102,7 +102,10 @@ pub(super) fn print_paths(folder: &Path) {
 /// How much smaller the run of `seed` has become.
 pub(super) fn describe_minimized(seed: &str, events_before: u64, small: &Failing) -> String {
     let (before, after) = (number(events_before), number(small.events));
-    format!("{seed}, from {before} events to {after}; the lines above describe the minimized run")
+    let own = small.case.seed;
+    format!(
+        "from {seed} ({before} events) to the scenario reported above ({after} events, run with seed {own})"
+    )
 }
 
 /// The headline of a minimized run that was written to `file` but not analyzed.

@@ -141,9 +141,9 @@ impl Record {
         let known = each.filter_map(|at| self.entries.get(&at).map(|entry| (at.0, &entry.text)));
         let known: Vec<_> = known.collect();
         let told = known.iter().take(ENTRIES_MAX);
-        let told = told.map(|(index, text)| match &known[..] {
-            [_] => (*text).clone(),
-            _ => format!("{index}: {}", words::short(text.as_bytes())),
+        let told = told.map(|(index, text)| match (&known[..], self.with_names(text)) {
+            ([_], text) => text,
+            (_, text) => format!("{index}: {}", words::short(text.as_bytes())),
         });
         let mut told: Vec<_> = told.collect();
         if known.len() > ENTRIES_MAX {
@@ -153,6 +153,20 @@ impl Record {
             true => String::new(),
             false => format!(" ({})", told.join("; ")),
         }
+    }
+
+    /// Replaces the member ID in the text of a membership entry with the member's name.
+    fn with_names(&self, text: &str) -> String {
+        let mut words: Vec<_> = text.split(' ').collect();
+        if let ["add" | "remove" | "update" | "publish", _, id, ..] = &mut words[..]
+            && let Some((_, name)) = self
+                .members
+                .iter()
+                .find(|it| format!("{:x}", it.0.0) == *id)
+        {
+            *id = name;
+        }
+        words.join(" ")
     }
 
     /// What a message says.
