@@ -25,6 +25,7 @@ mod migrate;
 mod pauses;
 mod quantile;
 mod recorded;
+mod row_keys;
 mod security;
 mod stops;
 mod tls;

@@ -8,6 +8,7 @@ use plotters::prelude::*;
 /// One line of the table.
 #[derive(Clone, Debug, serde::Serialize)]
 pub(super) struct Row {
+    #[serde(serialize_with = "crate::row_keys::compare")]
     pub(super) what: String,
     pub(super) unit: &'static str,
     pub(super) ours: f64,
@@ -144,6 +145,14 @@ fn chart(rows: &[Row], file: &Path) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn json_keeps_the_released_row_names() {
+        let label = "put, 256 in flight, tonic client: p99 latency".into();
+        let row = Row::of_rounds(label, "ms", [vec![1.0], vec![2.0]], false);
+        let json = serde_json::to_value(row).unwrap();
+        assert_eq!(json["what"], "put, 256 in flight, ordinary client: p99");
+    }
 
     #[test]
     fn a_row_has_the_ratio_of_the_medians_and_the_spread_of_its_rounds() {

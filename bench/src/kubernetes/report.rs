@@ -81,6 +81,7 @@ pub(super) fn number(value: f64) -> String {
 #[derive(Clone, Debug, serde::Serialize)]
 pub(super) struct Row {
     bench: &'static str,
+    #[serde(serialize_with = "crate::row_keys::kubernetes")]
     what: &'static str,
     unit: &'static str,
     quorate: Spread,
@@ -132,6 +133,17 @@ pub(super) fn table(rows: &[Row]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn json_keeps_the_released_row_names() {
+        let figure = Figure {
+            what: "p99 write latency",
+            unit: "ms",
+            target: Target::None,
+        };
+        let row = Row::new("mixture", figure, [vec![1.0], vec![2.0]]);
+        assert_eq!(serde_json::to_value(row).unwrap()["what"], "p99 of writes");
+    }
 
     #[test]
     fn medians_are_held_against_targets_and_spreads_are_shown() {
