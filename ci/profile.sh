@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Writes a profile of the server under quorate-bench's loads, for the compiler to optimize by (docs/operations.md).
+# Writes a profile of the server under quorate-bench's loads, for the compiler to optimize by (docs/reference/performance.md).
 #   ci/profile.sh FILE COMMAND...
-# The command is the one of cargo's that will build the server, with --target: the names of functions in the profile depend on it.
+# The command is the one of cargo's that will build the server, with --profile dist and --target: the names of functions in the profile depend on it.
 # QUORATE_BENCH names the program of the loads, if it is built already. Needs rustup, which brings the tool that merges profiles.
 set -euo pipefail
 profile=$(realpath "${1:?usage: ci/profile.sh FILE COMMAND...}")
@@ -22,7 +22,7 @@ echo "== a server that counts"
 # Members of the loads are killed, so their counts have to be in files all the time.
 RUSTFLAGS="${RUSTFLAGS:-} -Cprofile-generate -Cllvm-args=-runtime-counter-relocation $NO_VALUE_PROFILES" \
     "$@" --bin quorate --target-dir "$target/counting"
-counting=$target/counting/$host/release/quorate
+counting=$target/counting/$host/dist/quorate
 
 echo "== training"
 counts=$(mktemp -d)

@@ -82,9 +82,9 @@ else
     cargo_tool cargo-cyclonedx
     export QUORATE_GIT_SHA=${revision:0:9}
     # It would be stripped.
-    export CARGO_PROFILE_RELEASE_DEBUG=false
+    export CARGO_PROFILE_DIST_DEBUG=false
     host=$(host_target)
-    build=(cargo auditable build --release --locked --target "$host")
+    build=(cargo auditable build --profile dist --locked --target "$host")
     [ -n "$profile" ] || ci/profile.sh "$work/quorate.profdata" "${build[@]}"
     cp "$work/quorate.profdata" "$output/quorate-v$version-linux-$architecture.profdata"
     trained=$(flags_of_profile "$work/quorate.profdata")
@@ -93,11 +93,11 @@ else
     build+=("${programs[@]/#/--bin=}")
     target=$(cargo metadata --format-version 1 --no-deps | sed 's/.*"target_directory":"\([^"]*\)".*/\1/')
     RUSTFLAGS="${RUSTFLAGS:-} $trained" "${build[@]}"
-    strip_into "$target/$host/release" "$stage"
+    strip_into "$target/$host/dist" "$stage"
     # An image has nothing but the programs, so there they hold the C library.
     RUSTFLAGS="-C target-feature=+crt-static $trained" "${build[@]}"
     static=$work/static
-    strip_into "$target/$host/release" "$static"
+    strip_into "$target/$host/dist" "$static"
 
     echo "== lists of crates"
     trap 'rm -rf "$work"; find . -name release-crates.json -not -path "./target*" -delete' EXIT
@@ -116,7 +116,7 @@ fi
 echo "== archive"
 name=quorate-v$version-linux-$architecture
 mkdir "$work/$name"
-cp "${programs[@]/#/$stage/}" README.md CHANGELOG.md LICENSE "$work/$name"
+cp "${programs[@]/#/$stage/}" README.md CHANGELOG.md SECURITY.md LICENSE "$work/$name"
 cp -r docs "$work/$name"
 ln -s quorate "$work/$name/etcd"
 ln -s quoratectl "$work/$name/etcdctl"

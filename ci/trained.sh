@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Builds target/trained/quorate: the server alone, optimized by a profile as that of a release is (docs/operations.md). It compiles
-# the server twice.
+# Builds target/trained/quorate: the server with profile-guided optimization, as in a packaged release. It compiles the
+# server twice.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 source ci/tools.sh
@@ -8,11 +8,11 @@ source ci/tools.sh
 trained=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}/trained")
 mkdir -p "$trained"
 host=$(host_target)
-build=(cargo build --release --locked --target "$host")
+build=(cargo build --profile dist --locked --target "$host")
 ci/profile.sh "$trained/quorate.profdata" "${build[@]}"
 
 echo "== the server"
 flags=$(flags_of_profile "$trained/quorate.profdata")
 RUSTFLAGS="${RUSTFLAGS:-} $flags" "${build[@]}" --bin quorate --target-dir "$trained"
-cp "$trained/$host/release/quorate" "$trained/quorate"
+cp "$trained/$host/dist/quorate" "$trained/quorate"
 echo "$trained/quorate"
