@@ -1,6 +1,6 @@
 apiVersion: v2
 name: quorate
-description: A strongly consistent key-value store that takes etcd's place. Values have the names of Bitnami's chart for etcd.
+description: A drop-in replacement for etcd v3. The values use the same names as Bitnami's etcd chart.
 type: application
 version: 0.1.0
 appVersion: 0.1.0

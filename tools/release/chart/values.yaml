@@ -1,7 +1,7 @@
-# Names are those of Bitnami's chart for etcd; values.schema.json refuses the ones that this chart does not have.
+# Values use the same names as Bitnami's etcd chart. values.schema.json rejects unsupported values.
 
 global:
-  # Used instead of image.registry.
+  # Overrides image.registry.
   imageRegistry: ""
   imagePullSecrets: []
   # Used if persistence.storageClass is empty.
@@ -13,25 +13,26 @@ clusterDomain: cluster.local
 commonLabels: {}
 commonAnnotations: {}
 
-# Load the image of a release into your registry, and name that here.
+# Push the release image to your own registry, and set that registry here.
 image:
   registry: ""
   repository: quorate
-  # The chart's version of Quorate, if empty.
+  # Defaults to the chart's appVersion.
   tag: ""
   digest: ""
   pullPolicy: IfNotPresent
-  # Names of secrets.
+  # Names of image pull Secrets.
   pullSecrets: []
 
-# The number of members. Run `etcdctl member add` or `member remove` before changing it: see docs/install.md.
+# The number of members. Run `etcdctl member add` or `member remove` before changing it.
+# See docs/guides/kubernetes.md.
 replicaCount: 1
 # Pods whose members were removed with `etcdctl member remove`. Lowering replicaCount is refused unless they are listed.
 removedMembers: []
 # Changing auth.peer.secureTransport, containerPorts.peer or clusterDomain changes the peer URLs, which the cluster stores.
 # That is refused unless this is true; run `etcdctl member update` for each member as it restarts.
 allowPeerUrlChange: false
-# "new" when the chart is installed and "existing" when it is upgraded, if empty.
+# Defaults to "new" on install and "existing" on upgrade.
 initialClusterState: ""
 initialClusterToken: etcd-cluster-k8s
 
@@ -39,11 +40,11 @@ auth:
   rbac:
     # A job creates the root user and enables authentication after each install and upgrade, unless it is already enabled.
     create: true
-    # Made and kept in a secret if empty.
+    # If empty, a password is generated and stored in a Secret.
     rootPassword: ""
     existingSecret: ""
     existingSecretPasswordKey: etcd-root-password
-    # Without effect: no client needs a user if create is false.
+    # Ignored. To allow unauthenticated clients, set create to false before the first install.
     allowNoneAuthentication: true
     # The job shares the members' scheduling and security values, but not these.
     job:
@@ -51,7 +52,7 @@ auth:
       podLabels: {}
       resources: {}
   token:
-    # "simple", or "jwt" with a key in a secret. Only the latter outlives the restart of a member.
+    # "simple", or "jwt" with a signing key in a Secret. Only JWT tokens survive a member restart.
     type: simple
     privateKey:
       filename: jwt-token.pem
@@ -59,11 +60,11 @@ auth:
     signMethod: RS256
     ttl: 10m
   client:
-    # TLS for clients: with certificates that members make for themselves, or those of a secret.
+    # Enables TLS for clients, with self-signed certificates (useAutoTLS) or those in existingSecret.
     secureTransport: false
     useAutoTLS: false
     existingSecret: ""
-    # Clients must have a certificate of the authority in caFilename.
+    # Requires clients to present a certificate signed by the CA in caFilename.
     enableAuthentication: false
     certFilename: tls.crt
     certKeyFilename: tls.key
@@ -83,7 +84,7 @@ logLevel: info
 autoCompactionMode: ""
 autoCompactionRetention: ""
 
-# More of etcd's variables (ETCD_QUOTA_BACKEND_BYTES, say), from here, a ConfigMap or a Secret.
+# Additional environment variables, such as ETCD_QUOTA_BACKEND_BYTES: inline, from a ConfigMap or from a Secret.
 extraEnvVars: []
 extraEnvVarsCM: ""
 extraEnvVarsSecret: ""
@@ -99,16 +100,16 @@ podLabels: {}
 hostAliases: []
 schedulerName: ""
 runtimeClassName: ""
-# "soft" or "hard": members on different nodes. affinity takes its place.
+# "soft" prefers and "hard" requires a different node for each member. Ignored if affinity is set.
 podAntiAffinityPreset: soft
 affinity: {}
 nodeSelector: {}
 tolerations: []
 topologySpreadConstraints: []
 priorityClassName: ""
-# A member hands over and writes a checkpoint before it ends, ten seconds at most.
+# On shutdown, a member transfers leadership and writes a checkpoint. This takes at most ten seconds.
 terminationGracePeriodSeconds: 30
-# All keys are held in memory: plan for more than the database has bytes in use.
+# Quorate keeps its data in memory. Request more than the database size in use; `quorateutl sizing` gives an estimate.
 resources: {}
 containerPorts:
   client: 2379
@@ -149,7 +150,7 @@ readinessProbe:
   timeoutSeconds: 5
   successThreshold: 1
   failureThreshold: 3
-# A member reads its data before it answers.
+# Allows time for a member to load its data before it serves requests.
 startupProbe:
   enabled: true
   initialDelaySeconds: 0
@@ -204,19 +205,20 @@ pdb:
 serviceAccount:
   create: true
   name: ""
-  # For backups to S3 on EKS: eks.amazonaws.com/role-arn. See docs/s3.md.
+  # For backups to S3 on EKS: eks.amazonaws.com/role-arn. See docs/reference/s3.md.
   annotations: {}
   labels: {}
   automountServiceAccountToken: false
 
 networkPolicy:
   enabled: true
-  # Clients from anywhere; else only pods with the label NAME-client=true.
+  # If false, only pods with the label NAME-client=true may connect as clients.
   allowExternal: true
 
 metrics:
   enabled: false
-  # /metrics and the probes on containerPorts.metrics instead of the clients' port. With auth.client.enableAuthentication they always are.
+  # Serves /metrics and the probes on containerPorts.metrics instead of the client port.
+  # Implied by auth.client.enableAuthentication.
   useSeparateEndpoint: false
   podMonitor:
     enabled: false
@@ -229,8 +231,8 @@ metrics:
     enabled: false
     namespace: ""
     additionalLabels: {}
-    # The rules of docs/monitoring/alerts.yaml, if empty.
+    # Defaults to the rules in docs/monitoring/alerts.yaml.
     rules: []
 
-# More objects, which may use the chart's values.
+# Additional Kubernetes manifests. They are rendered as templates, so they can use the chart's values.
 extraDeploy: []

@@ -27,7 +27,7 @@ pub(crate) fn check(program: &Path, list: &Path) -> Result<(), Error> {
         });
     }
     println!(
-        "{}: {} crates, all in {}",
+        "{}: all {} crates are listed in {}",
         program.display(),
         crates.len(),
         list.display()

@@ -10,16 +10,16 @@ pub(crate) enum Error {
     Read { path: PathBuf, error: io::Error },
     #[error("cannot write {}: {error}", path.display())]
     Write { path: PathBuf, error: io::Error },
-    #[error("{} is no program for Linux on x86_64 or aarch64", .0.display())]
+    #[error("{} is not a Linux executable for x86_64 or aarch64", .0.display())]
     NoProgram(PathBuf),
-    #[error("{} needs the library {library}, which is not on this machine", path.display())]
+    #[error("{} links against {library}, which is not installed on this machine", path.display())]
     NoLibrary { path: PathBuf, library: String },
-    #[error("the programs are for different processors")]
+    #[error("the binaries were built for different CPU architectures")]
     Mixed,
-    #[error("{} holds no list of its crates: {error}", path.display())]
+    #[error("cannot read the cargo-auditable dependency list in {}: {error}", path.display())]
     Unlisted { path: PathBuf, error: String },
-    #[error("{} is no list in CycloneDX", .0.display())]
+    #[error("{} is not a CycloneDX SBOM in JSON format", .0.display())]
     NoList(PathBuf),
-    #[error("{} lacks {}", path.display(), crates.join(", "))]
+    #[error("the SBOM {} is missing these crates: {}", path.display(), crates.join(", "))]
     Lacking { path: PathBuf, crates: Vec<String> },
 }

@@ -152,7 +152,7 @@ fn config(about: &About<'_>, files: &str) -> Value {
 fn labels(about: &About<'_>) -> Value {
     json!({
         "org.opencontainers.image.title": NAME,
-        "org.opencontainers.image.description": "A key-value store that takes etcd's place",
+        "org.opencontainers.image.description": "A drop-in replacement for etcd v3",
         "org.opencontainers.image.version": about.version,
         "org.opencontainers.image.revision": about.revision,
         "org.opencontainers.image.created": created(about),

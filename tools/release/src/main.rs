@@ -23,7 +23,7 @@ use crate::error::Error;
 use crate::layer::Layer;
 use crate::program::Program;
 
-/// Makes and checks files of a release of Quorate.
+/// Builds and checks Quorate's release artifacts.
 #[derive(Debug, Parser)]
 struct Options {
     #[command(subcommand)]
@@ -33,31 +33,31 @@ struct Options {
 #[derive(Debug, Subcommand)]
 enum Command {
     Image(Image),
-    /// Checks that a list in CycloneDX has all crates that are in a program
+    /// Checks that a CycloneDX SBOM lists every crate in a binary
     Crates {
-        /// The program, built by cargo-auditable
+        /// Binary built with cargo-auditable
         program: PathBuf,
-        /// The list, as JSON
+        /// CycloneDX SBOM in JSON format
         list: PathBuf,
     },
 }
 
-/// Writes an OCI image as a tar, with the paths, ports and command of etcd's image
+/// Writes an OCI image archive with the same paths, ports and command as etcd's image
 #[derive(Debug, Args)]
 struct Image {
-    /// Folder with quorate, quoratectl and quorateutl
+    /// Directory that contains quorate, quoratectl and quorateutl
     #[arg(long, value_name = "DIR")]
     binaries: PathBuf,
-    /// The tar to write
+    /// Path of the tar archive to write
     #[arg(long, value_name = "FILE")]
     output: PathBuf,
-    /// Version, which is the image's tag, too
+    /// Release version, also used as the image tag
     #[arg(long)]
     version: String,
-    /// Commit that the programs were built from
+    /// Git commit that the binaries were built from
     #[arg(long)]
     revision: String,
-    /// Time of that commit in seconds since 1970: all files and the image have it
+    /// Commit time in Unix seconds, used as the timestamp of the image and all its files
     #[arg(long, value_name = "SECONDS")]
     created: u32,
 }

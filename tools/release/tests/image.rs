@@ -139,7 +139,10 @@ fn what_is_no_program_is_refused_by_name() {
     let refused = make(folder.path(), "image.tar");
     let error = String::from_utf8_lossy(&refused.stderr);
     assert!(!refused.status.success());
-    assert!(error.contains("quoratectl is no program"), "{error}");
+    assert!(
+        error.contains("quoratectl is not a Linux executable"),
+        "{error}"
+    );
     fs::remove_file(folder.path().join("quoratectl")).expect("it was there");
     let refused = make(folder.path(), "image.tar");
     let error = String::from_utf8_lossy(&refused.stderr);

@@ -12,7 +12,7 @@ metadata:
     {{- toYaml . | nindent 4 }}
     {{- end }}
 spec:
-  # Alert rules for etcd look for a job with such a name.
+  # The alert rules select members by this job name.
   jobLabel: app.kubernetes.io/component
   namespaceSelector:
     matchNames: [{{ $.Release.Namespace | quote }}]

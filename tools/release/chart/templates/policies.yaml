@@ -47,7 +47,7 @@ spec:
     matchLabels: {{- include "quorate.selector" . | nindent 6 }}
   policyTypes: [Ingress]
   ingress:
-    # Members among themselves.
+    # Peer traffic between members.
     - from:
         - podSelector:
             matchLabels: {{- include "quorate.selector" . | nindent 14 }}

@@ -11,7 +11,7 @@ metadata:
   namespace: {{ .Release.Namespace | quote }}
   labels: {{- include "quorate.labels" . | nindent 4 }}
   annotations:
-    # Volumes outlive the release, and with them the password.
+    # Keep this Secret on uninstall: the volumes remain, and their data still requires this password.
     helm.sh/resource-policy: keep
 data:
   {{ $key | quote }}: {{ get $kept $key | default (.Values.auth.rbac.rootPassword | default (randAlphaNum 20) | b64enc) | quote }}

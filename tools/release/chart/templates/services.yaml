@@ -1,6 +1,6 @@
 {{- $name := include "quorate.name" . }}
 {{- $hasPages := eq (include "quorate.pages" .) "metrics" }}
-# Members find each other here before they are ready.
+# Headless Service through which members resolve each other, even before they are ready.
 apiVersion: v1
 kind: Service
 metadata:

@@ -170,14 +170,14 @@ spec:
         {{- if eq .Values.auth.token.type "jwt" }}
         - name: token
           secret:
-            secretName: {{ required "auth.token.privateKey.existingSecret must name the secret with the key for tokens" .Values.auth.token.privateKey.existingSecret | quote }}
+            secretName: {{ required "auth.token.privateKey.existingSecret must name the secret that contains the JWT signing key" .Values.auth.token.privateKey.existingSecret | quote }}
         {{- end }}
         {{- range $side := list "client" "peer" }}
         {{- with index $.Values.auth $side }}
         {{- if include "quorate.certificates" . }}
         - name: {{ $side }}-certificates
           secret:
-            secretName: {{ required (printf "auth.%s.existingSecret must name the secret with the certificate" $side) .existingSecret | quote }}
+            secretName: {{ required (printf "auth.%s.existingSecret must name the secret that contains the TLS certificate" $side) .existingSecret | quote }}
         {{- end }}
         {{- end }}
         {{- end }}
