@@ -130,8 +130,8 @@ impl Inventory {
         let others: Vec<_> = others.map(Summary::name).collect();
         if !others.is_empty() {
             plan.warnings.push(format!(
-                "using timeline {}; other clusters with the same id may have written {}, which \
-                 --timeline selects",
+                "using timeline {}; other clusters with the same ID may have written {}. Use \
+                 --timeline to restore one of those instead",
                 plan.timeline,
                 others.join(", ")
             ));
@@ -186,8 +186,9 @@ impl Inventory {
         let mut plan = Plan::new(self.cluster, &source, find(&[chosen])?, target);
         if matches!(target, Target::Moment(_)) && chosen.complete.is_none() {
             plan.warnings.push(format!(
-                "timeline {} has no head, so it is from version 0.1.0, which recorded upload times; \
-                 writes shortly before a leader change or an outage may count as later",
+                "timeline {} was written by version 0.1.0 (it has no head object), so its \
+                 timestamps are upload times; a restore by --time may omit writes made shortly \
+                 before a leader change or an outage",
                 plan.timeline
             ));
         }

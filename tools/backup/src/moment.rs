@@ -62,7 +62,10 @@ impl FromStr for Moment {
     /// RFC 3339, with any offset.
     fn from_str(text: &str) -> Result<Self, String> {
         let moment: Timestamp = text.parse().map_err(|_| {
-            format!("{text:?} is no time like 2026-01-31T13:45:00Z or 2026-01-31T14:45:00+01:00")
+            format!(
+                "{text:?} is not a valid timestamp; use RFC 3339, such as 2026-01-31T13:45:00Z or \
+                 2026-01-31T14:45:00+01:00"
+            )
         })?;
         Ok(Self(moment.as_millisecond()))
     }

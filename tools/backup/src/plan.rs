@@ -52,25 +52,26 @@ pub enum Refusal {
     NoRecipe(#[from] NoRecipe),
     #[error(transparent)]
     Damaged(#[from] Damaged),
-    #[error("there is no timeline {0}; `backup list` shows their names")]
+    #[error("timeline {0} does not exist; `quorateutl backup list` shows the timelines")]
     NoTimeline(String),
     #[error(
-        "two clusters with the same id were running at the same time, and wrote timelines {0} and \
-         {1}; choose one with --timeline, or move the other out of the target"
+        "two clusters with the same ID were running at the same time, and wrote timelines {0} and \
+         {1}; choose one with --timeline, or move the other out of the backup target"
     )]
     Rivals(String, String),
     #[error(
-        "the newest timeline, {newest}, has no full backup; --timeline {older} restores an older \
+        "the newest timeline, {newest}, has no full snapshot; --timeline {older} restores an older \
          state"
     )]
     NoImage { newest: String, older: String },
     #[error(
-        "revision {wanted} is in a gap of the backup; the last one before it is --revision {before}"
+        "revision {wanted} falls in a gap in the backup; use --revision {before} to restore the \
+         last state before the gap"
     )]
     RevisionInGap { wanted: i64, before: i64 },
     #[error(
-        "the leader's clock went back and showed {time} twice, near revisions {first} and \
-         {second}; use --revision"
+        "{time} is ambiguous: the leader's clock went backward and passed that time twice, near \
+         revisions {first} and {second}; use --revision"
     )]
     ClockWentBack {
         time: Moment,
@@ -84,13 +85,13 @@ pub enum Refusal {
     )]
     UnknownTime { since: Moment, until: Moment },
     #[error(
-        "the log entries from {index} on are missing, though later ones are there; without them \
-         the last state is --revision {revision}"
+        "the backup has a gap: Raft log entry {index} is missing, so the later entries cannot be \
+         applied; use --revision {revision} to restore the last state before the gap"
     )]
     Gap { index: u64, revision: i64 },
     #[error(
-        "the log entries from {index} on were backed up, but are missing; without them the last \
-         state is --revision {revision}"
+        "the backup is truncated: Raft log entries from index {index} onward were uploaded but \
+         are now missing; use --revision {revision} to restore the last remaining state"
     )]
     Truncated { index: u64, revision: i64 },
     #[error(

@@ -30,10 +30,13 @@ pub struct Recipe {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NoRecipe {
     /// No image has come to its end yet.
-    #[error("there is no full image yet")]
+    #[error("no full snapshot has completed yet")]
     Empty,
     /// It is older than all that is kept.
-    #[error("the oldest state that is backed up is revision {revision} of {time}")]
+    #[error(
+        "the requested state is older than the backup, which starts at revision {revision} \
+         ({time})"
+    )]
     TooOld {
         /// Its revision.
         revision: i64,
@@ -41,7 +44,9 @@ pub enum NoRecipe {
         time: Moment,
     },
     /// It is newer than all that there is.
-    #[error("the backup ends with revision {revision} of {time}")]
+    #[error(
+        "the requested state is newer than the backup, which ends at revision {revision} ({time})"
+    )]
     TooNew {
         /// The last revision.
         revision: i64,
@@ -50,8 +55,9 @@ pub enum NoRecipe {
     },
     /// Nothing was backed up then.
     #[error(
-        "nothing is known of that time: the backup stops at {end} (revision {end_revision}) and goes on at {begin} \
-         (revision {begin_revision}); choose one of these"
+        "the requested time falls in a gap in the backup, which stops at {end} (revision \
+         {end_revision}) and resumes at {begin} (revision {begin_revision}); restore one of these \
+         two states"
     )]
     Between {
         /// The last moment before.
@@ -179,11 +185,12 @@ mod tests {
 
     #[test]
     fn a_state_that_is_not_there_is_refused_with_what_is() {
-        let oldest =
-            "the oldest state that is backed up is revision 10 of 1970-01-01T01:00:00.000Z";
+        let oldest = "the requested state is older than the backup, which starts at revision 10 \
+                      (1970-01-01T01:00:00.000Z)";
         assert_eq!(found(Target::Revision(9)), Err(oldest.to_owned()));
         assert_eq!(found(Target::Moment(Moment(9))), Err(oldest.to_owned()));
-        let end = "the backup ends with revision 35 of 1970-01-01T07:00:00.000Z";
+        let end = "the requested state is newer than the backup, which ends at revision 35 \
+                   (1970-01-01T07:00:00.000Z)";
         assert_eq!(found(Target::Revision(51)), Err(end.to_owned()));
         let error = found(Target::Moment(Moment(5 * HOUR))).expect_err("nobody knows");
         assert!(

@@ -112,7 +112,10 @@ impl Segment {
         let segment = Self::decode(content).map_err(damaged)?;
         let indexes = segment.entries.iter().map(|entry| entry.index);
         if !indexes.eq(first..=last) {
-            return Err(Damaged::new(path, "its entries are not those of its name"));
+            return Err(Damaged::new(
+                path,
+                "its entries do not match the index range in its name",
+            ));
         }
         Ok((segment, extension.windows))
     }
@@ -127,7 +130,7 @@ impl Segment {
 /// Verifies and strips the digest at the end of an object.
 pub(crate) fn checked_content(path: &str, bytes: &Bytes) -> Result<Bytes, Damaged> {
     let length = bytes.len().checked_sub(DIGEST_BYTES);
-    let length = length.ok_or_else(|| Damaged::new(path, "it is cut off"))?;
+    let length = length.ok_or_else(|| Damaged::new(path, "it is truncated"))?;
     check_digest(path, &bytes[length..], &Sha256::digest(&bytes[..length]))?;
     Ok(bytes.slice(..length))
 }
@@ -142,7 +145,7 @@ pub fn check_digest(path: &str, expected: &[u8], found: &[u8]) -> Result<(), Dam
     }
     Err(Damaged::new(
         path,
-        "its content does not have the SHA-256 that it ends with",
+        "its SHA-256 checksum does not match its content",
     ))
 }
 
@@ -272,7 +275,7 @@ mod tests {
         let other = Segment::read("a/b.pb", whole, 5, 8).expect_err("it has no entry 8");
         assert_eq!(
             other.to_string(),
-            "a/b.pb is damaged: its entries are not those of its name"
+            "a/b.pb is damaged: its entries do not match the index range in its name"
         );
     }
 }

@@ -191,11 +191,11 @@ impl Inner {
     fn new(address: &str, environment: &Environment<'_>) -> Result<Self, String> {
         let (name, prefix) = address.split_once('/').unwrap_or((address, ""));
         if name.is_empty() {
-            return Err("there is no bucket in it".to_owned());
+            return Err("the bucket name is missing; use s3://BUCKET/PREFIX".to_owned());
         }
         let prefix = prefix.trim_matches('/');
         if prefix.split('/').any(|part| part == "." || part == "..") {
-            return Err("the prefix must not have . or .. in it".to_owned());
+            return Err("the prefix must not contain . or .. as a path component".to_owned());
         }
         let address = environment.address(name)?;
         Ok(Self {

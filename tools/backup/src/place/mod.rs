@@ -56,7 +56,9 @@ impl Place {
     /// If the address is none, or the environment lacks something.
     pub fn open(address: &str) -> Result<Self, String> {
         if address.is_empty() {
-            return Err("an empty path is no place for backups".to_owned());
+            return Err(
+                "the backup target is empty; give a directory or s3://BUCKET/PREFIX".to_owned(),
+            );
         }
         let kind = match address.split_once("://") {
             None => Kind::Folder(Folder::new(address.into())),
@@ -65,7 +67,8 @@ impl Place {
             }
             Some((scheme, _)) => {
                 return Err(format!(
-                    "{address}: {scheme} is no kind of place for backups"
+                    "{address}: unsupported scheme {scheme}; the backup target must be a \
+                     directory or s3://BUCKET/PREFIX"
                 ));
             }
         };

@@ -193,7 +193,8 @@ impl Upkeep {
         }
 
         for damaged in inventory.damaged() {
-            let error = format!("delete this head, which no leader rewrites: {damaged}");
+            let error =
+                format!("{damaged}; delete this head object, because no leader will rewrite it");
             context.notices.push(Notice::Failed(error));
         }
 
@@ -232,7 +233,7 @@ impl Upkeep {
         let lost_image = lost_image
             .filter(|known| oldest.is_none_or(|it| it.kind > known.kind && is_too_new(it)));
         let reason = if let Some(image) = lost_image {
-            Some(format!("{} is missing from the target", image.path))
+            Some(format!("{} is missing from the backup target", image.path))
         } else if let Some(index) = missing.filter(|_| missing != self.missing) {
             let path = &timeline.path;
             Some(format!(

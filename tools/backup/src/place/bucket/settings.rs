@@ -66,9 +66,11 @@ impl Environment<'_> {
                     session: Default::default(),
                 })))
             }
-            (None, None) => Err("AWS_ACCESS_KEY_ID is not in the environment, \
-                                 and neither is AWS_WEB_IDENTITY_TOKEN_FILE"
-                .to_owned()),
+            (None, None) => Err(
+                "no S3 credentials: neither AWS_ACCESS_KEY_ID nor AWS_WEB_IDENTITY_TOKEN_FILE is \
+                 set"
+                .to_owned(),
+            ),
         }
     }
 
@@ -101,7 +103,7 @@ impl Environment<'_> {
 
     fn aws_endpoint(&self, service: &str) -> Result<Url, String> {
         let region = self.region().ok_or_else(|| {
-            format!("no endpoint for {service}: neither AWS_REGION nor AWS_ENDPOINT_URL is in the environment")
+            format!("no endpoint for {service}: neither AWS_REGION nor AWS_ENDPOINT_URL is set")
         })?;
         let suffix = if region.starts_with("cn-") { ".cn" } else { "" };
         parse_endpoint(&format!("https://{service}.{region}.amazonaws.com{suffix}"))
@@ -113,7 +115,7 @@ impl Environment<'_> {
 
     fn required(&self, name: &str) -> Result<String, String> {
         let value = self.first(&[name]);
-        value.ok_or_else(|| format!("{name} is not in the environment"))
+        value.ok_or_else(|| format!("the environment variable {name} is not set"))
     }
 
     /// The first of these variables that is set and not blank.

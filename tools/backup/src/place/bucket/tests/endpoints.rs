@@ -66,13 +66,13 @@ fn invalid_settings_are_rejected_by_name() {
         let error = object_url(address, variables).expect_err(problem);
         assert!(error.contains(problem), "{error}");
     };
-    check("", &[local], "there is no bucket");
-    check("b/../c", &[local], "must not have");
+    check("", &[local], "the bucket name is missing");
+    check("b/../c", &[local], "must not contain");
     check("b", &[], "neither AWS_REGION nor AWS_ENDPOINT_URL");
     check(
         "b",
         &[local, ("AWS_ACCESS_KEY_ID", " ")],
-        "AWS_ACCESS_KEY_ID is not in the environment",
+        "neither AWS_ACCESS_KEY_ID nor AWS_WEB_IDENTITY_TOKEN_FILE is set",
     );
     check("b", &[("AWS_ENDPOINT_URL", "nowhere")], "nowhere: ");
     check("b", &[("AWS_ENDPOINT_URL", "minio:9000")], "http://");
