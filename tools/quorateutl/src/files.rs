@@ -92,9 +92,9 @@ pub(crate) fn log_options(given: &str) -> Result<wal::Options, Failure> {
         return Ok(wal::Options::default());
     }
     let absolute = resolve(given)?;
-    let directory = absolute
-        .to_str()
-        .ok_or_else(|| Failure::general(format!("wal-dir {absolute:?}: the name is not UTF-8")))?;
+    let directory = absolute.to_str().ok_or_else(|| {
+        Failure::general(format!("wal-dir {absolute:?}: the path is not valid UTF-8"))
+    })?;
     Ok(wal::Options {
         directory: directory.to_owned(),
         ..wal::Options::default()
@@ -141,7 +141,8 @@ fn is_segment(path: &Path) -> bool {
 
 fn timed_out(path: &str) -> Failure {
     Failure::general(format!(
-        "failed to open database: timeout: another process holds {path:?}; is an etcd or a quorate running on it?"
+        "failed to open database: timeout: another process, probably a running member, holds the \
+         lock on {path:?}"
     ))
 }
 

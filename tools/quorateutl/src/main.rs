@@ -51,28 +51,28 @@ static PROGRAM: Program<Run> = Program {
         &[
             Command::group(
                 "backup",
-                "Looks at and restores the backups that members make by themselves (not in etcdutl)",
+                "Lists, verifies and restores automatic backups (not in etcdutl)",
                 &[
                     Command::<Run>::new(
                         "list",
-                        " <folder | s3://bucket/prefix> [flags]",
-                        "Lists what can be gone back to",
+                        " <directory | s3://bucket/prefix> [flags]",
+                        "Lists the ranges of times and revisions that can be restored",
                         backup::list::run,
                     )
                     .taking(Take::One)
                     .with(backup::list::FLAGS),
                     Command::<Run>::new(
                         "restore",
-                        " <folder | s3://bucket/prefix> --data-dir {output dir} [flags]",
-                        "Restores any revision or moment to an etcd directory",
+                        " <directory | s3://bucket/prefix> --data-dir {output dir} [flags]",
+                        "Restores a revision or a point in time to a new data directory",
                         backup::restore::run,
                     )
                     .taking(Take::One)
                     .with(backup::restore::FLAGS),
                     Command::<Run>::new(
                         "verify",
-                        " <folder | s3://bucket/prefix> [flags]",
-                        "Restores into a scratch place, and says what it saw",
+                        " <directory | s3://bucket/prefix> [flags]",
+                        "Verifies a backup by restoring it to a temporary directory",
                         backup::verify::run,
                     )
                     .taking(Take::One)
@@ -111,21 +111,22 @@ static PROGRAM: Program<Run> = Program {
             Command::<Run>::new(
                 "recover",
                 " --data-dir {data dir} [flags]",
-                "Makes a new cluster of one member after the quorum is lost for good (not in etcdutl)",
+                "Creates a new single-member cluster after permanent quorum loss (not in etcdutl)",
                 recover::run,
             )
             .with(recover::FLAGS),
             Command::<Run>::new(
                 "sizing",
                 " --nodes {number} | --from {snapshot} [flags]",
-                "Prints how much memory, disk and quota a member needs (not in etcdutl)",
+                "Estimates the memory, disk space and quota that a member needs (not in etcdutl)",
                 sizing::run,
             )
             .with(sizing::FLAGS),
             Command::<Run>::new(
                 "skip-entry",
                 " --data-dir {data dir} --index {index} [flags]",
-                "Takes the content out of a log entry that this version cannot apply (not in etcdutl)",
+                "Replaces a Raft log entry that this version cannot apply with a no-op (not in \
+                 etcdutl)",
                 skip_entry::run,
             )
             .with(skip_entry::FLAGS),

@@ -54,7 +54,11 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         match reconcile_membership(&mut disk) {
             Err(error) if arguments.is_set("force") => {
                 let fields = [("error", log::text(error.to_string()))];
-                log::line("warn", "the membership is not verified", &fields);
+                log::line(
+                    "warn",
+                    "cannot verify the stored membership; continuing because of --force",
+                    &fields,
+                );
             }
             result => result.map_err(Failure::general)?,
         }
@@ -86,11 +90,11 @@ fn reconcile_membership(disk: &mut quorate_server::disk::MmapDisk) -> Result<(),
     let report = report.unwrap_or_default();
     for correction in &report.corrections {
         let fields = [("correction", log::text(correction.to_string()))];
-        log::line("warn", "corrected the membership that etcd stored", &fields);
+        log::line("warn", "corrected the membership stored by etcd", &fields);
     }
     if !report.dropped_v2_keys.is_empty() {
         let fields = [("keys", log::text(report.dropped_v2_keys.join(",")))];
-        log::line("warn", "keys of the v2 API are not migrated", &fields);
+        log::line("warn", "v2 API keys are not migrated", &fields);
     }
     Ok(())
 }
@@ -175,7 +179,7 @@ fn newest_in_log(disk: &quorate_server::disk::MmapDisk) -> Result<Option<Version
         .is_ok_and(|names| names.is_empty())
     {
         return Err(Failure::general(
-            "failed to get the lastest snapshot: member/wal holds no log",
+            "failed to get the lastest snapshot: member/wal contains no WAL files",
         ));
     }
     let recovered = wal::recover(disk.clone(), options).map_err(failed)?;

@@ -233,7 +233,9 @@ fn replay_wal(
         Ok(None)
     };
     let Some(directory) = directory else {
-        return warn_stale("no WAL is next to the file; name one with --source-wal-dir".to_owned());
+        return warn_stale(
+            "found no WAL directory next to the file; specify one with --source-wal-dir".to_owned(),
+        );
     };
     let shown = directory.display().to_string();
     match wal_replay::replay(source.image(), backup.last_entry(), &directory) {
@@ -267,7 +269,8 @@ pub(crate) fn bind_to_state(plan: &mut Plan, fingerprint: u64) {
     plan.own.member = bind(plan.own.member);
     log::line(
         "info",
-        "restore every member to this state; one with another fingerprint cannot join",
+        "restore every member from the same data; a member with a different fingerprint cannot \
+         join",
         &[("fingerprint", log::text(format!("{fingerprint:x}")))],
     );
 }
@@ -278,7 +281,7 @@ pub(crate) fn bumped(latest: Revision, bump: u64) -> Result<Revision, Failure> {
     let bumped = i64::try_from(bump).map(|bump| latest.checked_add(bump));
     let Ok(Some(revision)) = bumped else {
         return Err(Failure::general(format!(
-            "--bump-revision {bump}: there is no revision that large"
+            "--bump-revision {bump} would exceed the largest possible revision"
         )));
     };
     log::line(

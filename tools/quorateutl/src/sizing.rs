@@ -47,25 +47,25 @@ pub(crate) const FLAGS: &[Flag] = &[
         "from",
         Kind::Text,
         "",
-        "Path to a snapshot, or to member/snap/db of a stopped member, whose data are to be held",
+        "Estimate for the data in this snapshot, or in member/snap/db of a stopped member",
     ),
     Flag::new(
         "nodes",
         Kind::Uint,
         "0",
-        "Number of nodes of a Kubernetes cluster whose objects are to be held",
+        "Estimate for a Kubernetes cluster with this many nodes",
     ),
     Flag::new(
         "pod-bytes",
         Kind::Uint,
         "10000",
-        "Size of a pod's object in bytes",
+        "Size of one Pod object in bytes (with --nodes)",
     ),
     Flag::new(
         "pods-per-node",
         Kind::Uint,
         "30",
-        "Number of pods on a node",
+        "Number of pods per node (with --nodes)",
     ),
 ];
 
@@ -91,15 +91,14 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let format = Format::named(arguments.text("write-out"))?;
     let taken = match (arguments.text("from"), arguments.uint("nodes")) {
         ("", 0) => {
-            return Err(Failure::arguments(
-                "one of --nodes and --from must be given",
-            ));
+            return Err(Failure::arguments("either --nodes or --from is required"));
         }
         ("", nodes) => {
             let (pods, pod_bytes) = (arguments.uint("pods-per-node"), arguments.uint("pod-bytes"));
             if nodes > 100_000 || pods > 1_000 || pod_bytes > 1 << 20 {
                 return Err(Failure::arguments(
-                    "at most 100000 nodes, 1000 pods on each, and pods of 1 MiB are reckoned with",
+                    "value out of range: the maximum is 100000 for --nodes, 1000 for \
+                     --pods-per-node and 1048576 for --pod-bytes",
                 ));
             }
             of_nodes(nodes, pods, pod_bytes)
@@ -107,7 +106,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         (file, 0) => of_snapshot(file)?,
         _ => {
             return Err(Failure::arguments(
-                "--nodes and --from cannot both be given",
+                "--nodes and --from cannot be used together",
             ));
         }
     };
@@ -156,9 +155,9 @@ impl Needed {
 
     fn text(&self, taken: Taken) -> String {
         format!(
-            "data:   {} that count against the quota\n\
-             memory: {} are used; give each member {}\n\
-             disk:   {} for each member\n\
+            "data:   {} (counts against the quota)\n\
+             memory: {} in use; provision {} per member\n\
+             disk:   {} per member\n\
              quota:  --quota-backend-bytes={}\n",
             size(taken.image),
             size(self.memory_used),
@@ -188,7 +187,7 @@ fn of_snapshot(path: &str) -> Result<Taken, Failure> {
 fn of_nodes(nodes: u64, pods: u64, pod_bytes: u64) -> Taken {
     let mut store = Store::new();
     let empty = store.size_bytes();
-    let mut progress = Progress::begin("making a sample", Unit::Entries, SAMPLE);
+    let mut progress = Progress::begin("generating sample data", Unit::Entries, SAMPLE);
     for node in 0..SAMPLE {
         add_node(&mut store, node, pods, pod_bytes as usize);
         progress.add(1);

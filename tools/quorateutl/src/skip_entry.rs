@@ -24,7 +24,7 @@ pub(crate) const FLAGS: &[Flag] = &[
         "index",
         Kind::Uint,
         "0",
-        "Index of the entry, as the member named it when it stopped",
+        "Raft index of the entry, from the error that the member logged when it exited",
     )
     .required(),
     Flag::new(
@@ -45,7 +45,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let found = recovered.entries.iter().find(|entry| entry.index == index);
     let mut found: Entry = found.cloned().ok_or_else(|| {
         Failure::general(format!(
-            "the log holds no entry at index {index} that is still to be applied; nothing was changed"
+            "the WAL has no entry at index {index} that remains to be applied; nothing was changed"
         ))
     })?;
     // The log's files are locked as long as it is open, or something of them is mapped.
@@ -57,7 +57,11 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         ("term", found.term.to_string()),
     ];
     if content.is_empty() {
-        log::line("info", "the entry has no content", &place);
+        log::line(
+            "info",
+            "the entry is already a no-op; nothing was changed",
+            &place,
+        );
         return Ok(());
     }
     let obstacle = match found.kind() {
@@ -66,12 +70,13 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     };
     let Some(obstacle) = obstacle else {
         return Err(Failure::general(format!(
-            "this version can apply the entry at index {index}; nothing was changed"
+            "refusing to skip the entry at index {index}, because this version can apply it; \
+             nothing was changed"
         )));
     };
     wal::skip_entry(&mut disk, &options, &found).map_err(Failure::general)?;
     let [index, term] = place;
     let fields = [index, term, ("reason", log::text(obstacle))];
-    log::line("info", "took the content out of the entry", &fields);
+    log::line("info", "replaced the entry with a no-op", &fields);
     Ok(())
 }

@@ -71,17 +71,21 @@ pub(crate) fn replay(
     let mut terms = at_checkpoint.iter().map(|entry| Term(entry.term));
     // etcd 3.4 does not record the term in its database.
     if term != Term(0) && terms.any(|found| found != term) {
-        return Err(format!("its entry {} has another term than the database", index.0).into());
+        return Err(format!(
+            "entry {} has different terms in the WAL and in the database",
+            index.0
+        )
+        .into());
     }
     let entries = found
         .wal
         .read_entries(index.next(), Index(u64::MAX), u64::MAX)?;
     if entries.is_empty() {
         if found.hard_state.commit > index.0 {
-            return Err(format!("it no longer holds entry {}", index.next().0).into());
+            return Err(format!("the WAL no longer contains entry {}", index.next().0).into());
         }
         if at_checkpoint.is_empty() && found.hard_state.commit < index.0 {
-            return Err("it is older than the database".into());
+            return Err("the WAL is older than the database".into());
         }
         return Ok(None);
     }
@@ -94,7 +98,11 @@ pub(crate) fn replay(
         state.apply(entry)?;
     }
     if !was_member && !has_owner(&state) {
-        return Err(format!("its member {:x} is not in the database's cluster", owner.0).into());
+        return Err(format!(
+            "the WAL belongs to member {:x}, which is not in the database's cluster",
+            owner.0
+        )
+        .into());
     }
     Ok(Some(Replayed {
         state,

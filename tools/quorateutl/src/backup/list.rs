@@ -16,8 +16,8 @@ const COLUMNS: [&str; 9] = [
     "FROM",
     "TO",
     "REVISIONS",
-    "IMAGES",
-    "LOG PARTS",
+    "SNAPSHOTS",
+    "LOG SEGMENTS",
     "SIZE",
     "REMARK",
     "TIMELINE",
@@ -70,9 +70,11 @@ impl<'a> Row<'a> {
         let line = &summary.timeline;
         let (from, to) = (line.images.first(), line.newest()?);
         let remark = match (from, summary.missing()) {
-            (None, _) => "no full image yet".to_owned(),
-            (Some(_), Some(missing)) => format!("entries from {missing} on are missing"),
-            (Some(_), None) if summary.is_clone => "used only with --timeline".to_owned(),
+            (None, _) => "no full snapshot yet".to_owned(),
+            (Some(_), Some(missing)) => format!("gap in the Raft log at entry {missing}"),
+            (Some(_), None) if summary.is_clone => {
+                "written by a clone; used only with --timeline".to_owned()
+            }
             (Some(_), None) => String::new(),
         };
         let complete = summary.complete.unwrap_or_default();

@@ -22,28 +22,30 @@ pub(crate) const CLUSTER: Flag = Flag::new(
     "cluster",
     Kind::Text,
     "",
-    "The id of the cluster, where the backups of several lie",
+    "Cluster ID in hexadecimal; required if the backup target holds several clusters",
 );
 
 pub(crate) const REVISION: Flag = Flag::new(
     "revision",
     Kind::Uint,
     "0",
-    "Go back to the state in which this was the newest revision (default: the end of the backup)",
+    "Restore the state as of this revision (default: the latest state in the backup)",
 );
 
 pub(crate) const TIME: Flag = Flag::new(
     "time",
     Kind::Text,
     "",
-    "Go back to the state of this moment, as 2026-01-31T13:45:00Z (default: the end of the backup)",
+    "Restore the state as of this time, such as 2026-01-31T13:45:00Z (default: the latest state \
+     in the backup)",
 );
 
 pub(crate) const TIMELINE: Flag = Flag::new(
     "timeline",
     Kind::Text,
     "",
-    "Use only this timeline, as `backup list` names it (default: that of the newest cluster)",
+    "Restore from this timeline (one continuous backup history) in `backup list` (default: the \
+     newest cluster's)",
 );
 
 /// What the arguments name.
@@ -58,9 +60,7 @@ impl Source {
         let catalog = place.catalog(None).await.map_err(Failure::general)?;
         if catalog.clusters.is_empty() {
             let address = &arguments.positional[0];
-            return Err(Failure::general(format!(
-                "{address}: there is no backup here"
-            )));
+            return Err(Failure::general(format!("no backups found in {address}")));
         }
         let mut clusters = Vec::new();
         for cluster in catalog.clusters {
@@ -82,14 +82,17 @@ impl Source {
         match (arguments.text("cluster"), clusters.as_slice()) {
             ("", [only]) => Ok(only),
             ("", _) => Err(Failure::general(format!(
-                "backups of several clusters lie here; choose one with --cluster: {}",
+                "the backup target holds several clusters; choose one with --cluster: {}",
                 ids()
             ))),
             (id, _) => {
                 let known = u64::from_str_radix(id, 16).ok();
                 let found = known.and_then(|id| clusters.iter().find(|it| it.cluster() == id));
                 found.ok_or_else(|| {
-                    let message = format!("--cluster {id}: there are backups of {}", ids());
+                    let message = format!(
+                        "--cluster {id}: no backups of this cluster; found backups of {}",
+                        ids()
+                    );
                     Failure::general(message)
                 })
             }
@@ -139,19 +142,20 @@ fn target(arguments: &Arguments) -> Result<Target, Failure> {
                 .map_err(|error| Failure::arguments(format!("--time {error}")))?;
             if moment > Moment::now() {
                 return Err(Failure::arguments(format!(
-                    "--time {time} lies in the future"
+                    "--time {time} is in the future"
                 )));
             }
             Ok(Target::Moment(moment))
         }
         (revision, "") => {
             let revision = i64::try_from(revision);
-            let revision = revision
-                .map_err(|_| Failure::arguments("--revision: there is no revision that large"))?;
+            let revision = revision.map_err(|_| {
+                Failure::arguments("--revision exceeds the largest possible revision")
+            })?;
             Ok(Target::Revision(revision))
         }
         _ => Err(Failure::arguments(
-            "--revision and --time exclude each other",
+            "--revision and --time cannot be used together",
         )),
     }
 }

@@ -68,11 +68,14 @@ pub(super) async fn rebuild(
     let replay = Replay::begin(Some(content), lease, LEARNERS_MAX);
     let mut replay = replay.map_err(|error| damaged(&recipe.image, &error))?;
     if replay.revision().0 != recipe.image.revision || replay.index().0 != recipe.image.last() {
-        return Err(damaged(&recipe.image, &"it is not the image of its name"));
+        return Err(damaged(
+            &recipe.image,
+            &"its revision or Raft index does not match its name",
+        ));
     }
     let mut time = recipe.image.time;
     let total = recipe.segments.iter().map(|object| object.bytes).sum();
-    let mut progress = Progress::begin("applying the log", Unit::Bytes, total);
+    let mut progress = Progress::begin("replaying the Raft log", Unit::Bytes, total);
     while let Some((object, segment)) = next {
         let begun = replay.index();
         for entry in &segment.entries {
@@ -143,7 +146,7 @@ pub(super) async fn check_image(
     object: &Object,
     mut copy: Option<&File>,
 ) -> Result<(), Failure> {
-    let mut progress = Progress::begin("reading the image", Unit::Bytes, object.bytes);
+    let mut progress = Progress::begin("reading the full snapshot", Unit::Bytes, object.bytes);
     let content = object.bytes.saturating_sub(DIGEST_BYTES as u64);
     let (mut sum, mut seen, mut digest) = (Sha256::new(), 0_u64, Vec::new());
     let fetched = place.fetch(&object.path, |piece| {
@@ -166,7 +169,9 @@ pub(super) async fn check_image(
 }
 
 fn unkept(error: &std::io::Error) -> Failure {
-    Failure::general(format!("cannot keep a copy of the image: {error}"))
+    Failure::general(format!(
+        "cannot write a temporary copy of the full snapshot: {error}"
+    ))
 }
 
 /// Why an image did not arrive.

@@ -81,7 +81,7 @@ pub(super) fn reached(rebuilt: &Rebuilt) -> String {
         ..
     } = rebuilt;
     format!(
-        "revision {} as of {time}, from the image of {} and {entries} log entries",
+        "revision {} as of {time}, from the full snapshot of {} and {entries} log entries",
         replay.revision().0,
         image.time,
     )
@@ -90,7 +90,11 @@ pub(super) fn reached(rebuilt: &Rebuilt) -> String {
 /// Writes the data directory.
 pub(super) fn write(rebuilt: Rebuilt, data: &Path, plan: &Plan) -> Result<(), Failure> {
     let bytes = rebuilt.replay.size_bytes();
-    let mut writing = Writing(Progress::begin("writing the data", Unit::Bytes, bytes));
+    let mut writing = Writing(Progress::begin(
+        "writing the data directory",
+        Unit::Bytes,
+        bytes,
+    ));
     let disk = MmapDisk::open(data).map_err(Failure::general)?;
     let written = rebuilt.replay.restore(disk, plan, &mut writing);
     written.map_err(Failure::general)

@@ -25,7 +25,8 @@ pub(crate) const FLAGS: &[Flag] = &[
         "all",
         Kind::Bool,
         "false",
-        "Read every image and all of the log, not only what the restored state needs",
+        "Verify every full snapshot and log segment, not only those that this restore needs, and \
+         fail on any gap",
     ),
     CLUSTER,
     REVISION,
@@ -33,7 +34,7 @@ pub(crate) const FLAGS: &[Flag] = &[
         "scratch-dir",
         Kind::Text,
         "",
-        "Where there is room for the restored data (default: the system's temporary directory)",
+        "Directory for the temporary restore (default: $TMPDIR or /tmp)",
     ),
     TIME,
     TIMELINE,
@@ -67,16 +68,16 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         let found = hashkv::of_image(image, revision)?;
         if found.hash != expected.hash {
             return Err(Failure::general(format!(
-                "the restored data have the hash {} and not {}",
+                "verification failed: the restored database has the KV hash {}, expected {}",
                 found.hash, expected.hash
             )));
         }
         output::write(&format!(
-            "The backup of cluster {:x} is good.\n\
+            "The backup of cluster {:x} is valid.\n\
              Restored: {words}\n\
              Timeline: {timeline}\n\
-             It holds: {} keys, {}, members {members}\n\
-             HashKV:   {} (a member tells the same: endpoint hashkv --rev={})\n\
+             Contents: {} keys, {}, members {members}\n\
+             HashKV:   {} (compare with: quoratectl endpoint hashkv --rev={})\n\
              Took:     {}\n",
             cluster.cluster(),
             status.keys,
@@ -97,7 +98,7 @@ fn check_inventory(
     arguments: &Arguments,
 ) -> Result<(), Failure> {
     if let Some(damaged) = cluster.damaged().first() {
-        let remedy = "delete it if no running leader rewrites it";
+        let remedy = "delete this head object unless a running leader rewrites it";
         return Err(Failure::general(format!("{damaged}; {remedy}")));
     }
     let is_named = !arguments.text("timeline").is_empty();
@@ -125,7 +126,8 @@ fn check_inventory(
         Some(newest) if target == Target::Newest && newest.timeline.images.is_empty() => {
             let name = newest.name();
             Err(Failure::general(format!(
-                "the newest timeline, {name}, has no full backup, so its writes cannot be restored"
+                "the newest timeline, {name}, has no full snapshot, so its writes cannot be \
+                 restored"
             )))
         }
         _ => Ok(()),
@@ -151,7 +153,7 @@ async fn read_all(source: &Source, cluster: &Inventory) -> Result<(), Failure> {
         }
     }
     output::write(&format!(
-        "Read whole: {images} images, {segments} parts of the log.\n"
+        "Checksums verified: {images} full snapshot(s), {segments} log segment(s).\n"
     ));
     Ok(())
 }

@@ -63,7 +63,7 @@ impl Aside {
     pub(super) fn take(&self) -> Result<(), Failure> {
         let failed = |error: io::Error| {
             Failure::general(format!(
-                "cannot put the old data into {}: {error}",
+                "cannot move the old data to {}: {error}",
                 self.place.display()
             ))
         };
@@ -133,9 +133,7 @@ impl Aside {
         }
         left.restore().map_err(|error| {
             let place = left.place.display();
-            Failure::general(format!(
-                "cannot put the old data back from {place}: {error}"
-            ))
+            Failure::general(format!("cannot restore the old data from {place}: {error}"))
         })
     }
 

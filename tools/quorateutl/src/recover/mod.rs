@@ -45,19 +45,20 @@ pub(crate) const FLAGS: &[Flag] = &[
         "bump-revision",
         Kind::Uint,
         "1000000000",
-        "How much to increase the latest revision, so that no client goes on from a revision that is lost",
+        "Amount to add to the latest revision, so that clients cannot resume from a revision that \
+         was lost",
     ),
     Flag::new(
         "cacert",
         Kind::Text,
         "",
-        "CA bundle to verify the other members with",
+        "CA bundle for verifying the TLS certificates of the other members",
     ),
     Flag::new(
         "cert",
         Kind::Text,
         "",
-        "Client certificate file for the other members",
+        "TLS client certificate for querying the other members",
     ),
     Flag::new(
         "data-dir",
@@ -70,7 +71,7 @@ pub(crate) const FLAGS: &[Flag] = &[
         "key",
         Kind::Text,
         "",
-        "Client key file for the other members",
+        "TLS client key for querying the other members",
     ),
     Flag::new(
         "wal-dir",
@@ -82,7 +83,7 @@ pub(crate) const FLAGS: &[Flag] = &[
         "yes",
         Kind::Bool,
         "false",
-        "Do it without asking, if nothing speaks against it",
+        "Skip the confirmation prompt; the safety checks still apply",
     ),
 ];
 
@@ -91,15 +92,12 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     files::stat(directory)?;
     let log = files::log_options(arguments.text("wal-dir"))?;
     let disk = files::take_root(directory, files::timeout(arguments)).map_err(|failure| {
-        let message = format!(
-            "{}; stop the member first, it serves nothing",
-            failure.message
-        );
+        let message = format!("{}; stop the member first", failure.message);
         Failure::general(message)
     })?;
     let aside = Aside::new(files::resolve(directory)?, &log.directory);
     if aside.put_back()? {
-        output::write("A recovery was interrupted; the data are as they were before it.\n");
+        output::write("Rolled back an interrupted recovery; the original data is back in place.\n");
     }
     let begun = Instant::now();
     let survivor = Survivor::read(
@@ -118,17 +116,18 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let loss = report::loss(holding, &others);
     let written = aside.log_written_at();
     output::write(&format!(
-        "\nKept: all {} entries and {} revisions that this disk holds.\n\
-         Lost: {loss}\n      This disk was last written {written}.\n\
-         Then: a new cluster of this member alone. The other members cannot come back with their old data.\n      The old \
-         data of this member stay in {}.\n",
+        "\n\
+         Kept:   the Raft log up to entry {}, and the data up to revision {}.\n\
+         Lost:   {loss}\n        This member's WAL was last written {written}.\n\
+         Result: a new cluster with only this member. The other members cannot rejoin with their \
+         old data.\n        This member's old data will be kept in {}.\n",
         holding.last.0,
         holding.revision.0,
         aside.place().display(),
     ));
     if !arguments.is_set("yes") {
         if !is_confirmed()? {
-            return Err(Failure::general("nothing was changed"));
+            return Err(Failure::general("recovery canceled; nothing was changed"));
         }
         // Members may have come back while the prompt was open.
         others = probe(&prober, &survivor, arguments)?;
@@ -138,7 +137,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let (member, own) = identity(survivor.own());
     let bump = i64::try_from(arguments.uint("bump-revision")).ok();
     let bumped = bump.and_then(|bump| holding.revision.0.checked_add(bump));
-    let bumped = bumped.ok_or_else(|| Failure::general("--bump-revision: too large"))?;
+    let bumped = bumped.ok_or_else(|| {
+        Failure::general("--bump-revision would exceed the largest possible revision")
+    })?;
     let plan = Plan {
         members: vec![member],
         own,
@@ -151,12 +152,16 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     };
     aside.take()?;
     let bytes = aside.image_bytes();
-    let mut writing = Writing(Progress::begin("writing the new data", Unit::Bytes, bytes));
+    let mut writing = Writing(Progress::begin(
+        "writing the new database",
+        Unit::Bytes,
+        bytes,
+    ));
     let restored = survivor.restore(disk, &plan, &mut writing);
     drop(writing);
     restored.map_err(|error| {
         Failure::general(format!(
-            "{error}; run the command again: it begins with the old data"
+            "{error}; run the command again to roll back to the old data and retry"
         ))
     })?;
     aside.finish()?;
@@ -222,7 +227,7 @@ fn identity(old: &MemberRecord) -> (MemberRecord, Metadata) {
 }
 
 fn is_confirmed() -> Result<bool, Failure> {
-    output::write("\nType yes to do it: ");
+    output::write("\nType yes to continue: ");
     let _ = std::io::stdout().flush();
     let mut answer = String::new();
     let read = std::io::stdin().lock().read_line(&mut answer);

@@ -26,7 +26,7 @@ const COLUMNS: [&str; 8] = [
 pub(super) fn table(survivor: &Survivor, others: &[Probed]) -> String {
     let own = survivor.holding();
     let numbers = ((own.last_term, own.last), own.committed, own.revision);
-    let mut rows = vec![row(survivor.own(), "this disk".to_owned(), Some(numbers))];
+    let mut rows = vec![row(survivor.own(), "this member".to_owned(), Some(numbers))];
     for other in others {
         let (state, numbers) = match &other.evidence {
             Evidence::Running(status) => {
@@ -82,7 +82,7 @@ pub(super) fn refusal(refusal: &Refusal, others: &[Probed]) -> String {
     let reason = match refusal {
         Refusal::Replaced(id, found) => format!(
             "the address of member {} now belongs to member {:x} of cluster {:x}, so the cluster \
-             was already recovered or has changed since this disk was written. Add this machine \
+             was already recovered or has changed since this member last ran. Add this machine \
              to that cluster as a new member",
             member(id),
             found.member.0,
@@ -104,7 +104,8 @@ pub(super) fn refusal(refusal: &Refusal, others: &[Probed]) -> String {
             members(ids)
         ),
         Refusal::NewerLog(id, (term, index)) => format!(
-            "member {} has more: entries up to {} of term {}. Run the command there",
+            "member {} has a more up-to-date Raft log (last entry {}, term {}). Run the command \
+             on that member",
             member(id),
             index.0,
             term.0
@@ -127,10 +128,10 @@ pub(super) fn refusal(refusal: &Refusal, others: &[Probed]) -> String {
 pub(super) fn loss(holding: &Holding, others: &[Probed]) -> String {
     let down = others.iter().map(|other| &other.evidence);
     match down.filter(|evidence| **evidence == Evidence::Down).count() {
-        0 => "nothing: no other member has a longer log.".to_owned(),
+        0 => "nothing, because no other member has a more up-to-date Raft log.".to_owned(),
         down => format!(
-            "any writes that the {down} members that are down acknowledged and this one never \
-             received. Everything up to entry {} is here.",
+            "any writes that reached only the {down} member(s) that are down. This member has \
+             every committed entry up to index {}.",
             holding.committed.0
         ),
     }
@@ -138,11 +139,15 @@ pub(super) fn loss(holding: &Holding, others: &[Probed]) -> String {
 
 pub(super) fn next_steps(new: Metadata, took: Duration) -> String {
     format!(
-        "\nDone in {}: cluster {:x} with member {:x}. Do not run this command on another member.\n\
-         1. Start this member with the same flags as before. It serves at once.\n\
+        "\n\
+         Recovered in {}: cluster {:x} with member {:x}. Do not run this command on another \
+         member.\n\
+         Next steps:\n\
+         1. Start this member with the same flags as before. It can serve clients immediately.\n\
          2. On each other machine, stop the old member and move its data directory away.\n\
-         3. Add them one by one: quoratectl member add NAME --peer-urls URL --learner, start with \
-         --initial-cluster-state=existing, member promote.\n",
+         3. Add the other members one at a time: run `quoratectl member add NAME --peer-urls URL \
+         --learner`,\n   start the member with --initial-cluster-state=existing, then run \
+         `quoratectl member promote ID`.\n",
         duration::format(took),
         new.cluster.0,
         new.member.0

@@ -48,7 +48,7 @@ impl Space {
 const LOSS_MAX: Duration = Duration::from_secs(10);
 
 /// What a member logs when there is something to restore from.
-const IMAGED: &str = "a full image is in the backup";
+const IMAGED: &str = "uploaded a full snapshot to the backup target";
 
 const KEYS: usize = 50;
 
@@ -237,7 +237,7 @@ async fn every_revision_and_moment_comes_back_as_it_was() {
     );
     let here = Path::new(".");
     let verified = printed(here, &["backup", "verify", &place.address, "--all"]);
-    assert!(verified.contains("is good"), "{verified}");
+    assert!(verified.contains("is valid"), "{verified}");
     assert!(
         verified.contains(&format!("revision {last} ")),
         "{verified}"
@@ -285,7 +285,7 @@ async fn a_restart_without_a_write_takes_no_new_image() {
     member.wait_for_log(IMAGED);
     assert!(member.terminate().success());
     member.start();
-    member.wait_for_log("the backup goes on");
+    member.wait_for_log("resumed continuous backup");
 }
 
 #[tokio::test]
@@ -326,11 +326,11 @@ async fn damage_and_gaps_are_told_by_name_and_nothing_is_made() {
     std::fs::remove_file(&segments[0]).expect("it is there");
     let words = refusal(&[]);
     assert!(
-        words.contains("are missing, though later ones are there"),
+        words.contains("is missing, so the later entries cannot be applied"),
         "{words}"
     );
     std::fs::write(&segments[0], &whole).expect("room");
-    assert!(refusal(&["--revision", "1000"]).contains("the backup ends with revision"));
+    assert!(refusal(&["--revision", "1000"]).contains("which ends at revision"));
     let image = &objects(place, "image-")[0];
     let mut content = std::fs::read(image).expect("it is there");
     content[5000] ^= 1;
@@ -342,7 +342,7 @@ async fn damage_and_gaps_are_told_by_name_and_nothing_is_made() {
     );
     let nothing = TempDir::new().expect("a directory");
     let words = refused(here, &["backup", "list", text(nothing.path())], 1);
-    assert!(words.contains("there is no backup here"), "{words}");
+    assert!(words.contains("no backups found in"), "{words}");
 }
 
 #[tokio::test]
@@ -378,7 +378,7 @@ async fn the_next_leader_goes_on_with_the_backup() {
         .await;
     let status = status.expect("it serves").into_inner();
     let leads = usize::from(status.header.expect("a header").member_id != status.leader);
-    members[leads].wait_for_log("the backup goes on");
+    members[leads].wait_for_log("resumed continuous backup");
     let end = format!(r#""toRevision":{last}"#);
     let list = ["backup", "list", &place.address, "-w", "json"];
     until("all is backed up", || {
@@ -400,13 +400,13 @@ async fn a_place_that_refuses_costs_the_member_nothing_and_is_told() {
     std::fs::write(&place.folder, "a file is no folder").expect("room");
     let mut member = backed_up_to(place, Member::cluster(1)).remove(0);
     member.start();
-    member.wait_for_log("cannot write the backup; it is tried again");
+    member.wait_for_log("cannot write to the backup target; retrying");
     for number in 0..KEYS {
         put(&member, number).await.expect("it serves");
     }
     std::fs::remove_file(&place.folder).expect("it is there");
     member.wait_for_log(IMAGED);
-    member.wait_for_log("the backup can be written again");
+    member.wait_for_log("backup uploads are succeeding again");
     assert!(member.terminate().success());
     let verified = printed(Path::new("."), &["backup", "verify", &place.address]);
     assert!(verified.contains("50 keys"), "{verified}");

@@ -257,7 +257,7 @@ async fn a_bad_backup_is_refused_and_nothing_is_made() {
         "Error: open nothing.db: no such file or directory"
     );
     for file in ["broken.db", "truncated.db", "bad-page.db"] {
-        let damage = "Error: snapshot file integrity check failed. 1 errors found.\ndatabase image is damaged: ";
+        let damage = "Error: snapshot file integrity check failed. 1 errors found.\ndatabase file is damaged: ";
         let words = restore(file, &["--skip-hash-check"]);
         assert!(words.starts_with(damage), "{file}: {words}");
         let words = refused(directory, &["snapshot", "status", file], 1);

@@ -172,7 +172,7 @@ async fn the_wal_is_found_if_snap_is_a_link_and_reported_if_it_is_stale() {
     assert!(member.terminate().success());
     std::fs::write(first_segment(&member), stale).unwrap();
     let (log, _) = restore_alone(&checkpoint(&member), &[]).await;
-    assert!(log.contains("it is older than the database"), "{log}");
+    assert!(log.contains("the WAL is older than the database"), "{log}");
 }
 
 #[tokio::test]

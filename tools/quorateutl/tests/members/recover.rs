@@ -80,7 +80,7 @@ async fn a_survivor_becomes_a_new_cluster_after_a_yes() {
         "{text}"
     );
     let (done, text) = recover(&data, "yes");
-    assert!(done && text.contains("Done in"), "{text}");
+    assert!(done && text.contains("Recovered in"), "{text}");
 
     members[0].start();
     assert_eq!(count(&members[0]).await, 50, "nothing is lost");
@@ -179,7 +179,7 @@ async fn a_member_that_returns_while_the_prompt_is_open_prevents_recovery() {
         .spawn()
         .unwrap();
     let mut shown = Vec::new();
-    while !shown.ends_with(b"Type yes to do it: ") {
+    while !shown.ends_with(b"Type yes to continue: ") {
         let mut byte = [0];
         child
             .stdout
@@ -245,7 +245,7 @@ async fn an_interrupted_recovery_is_undone_by_the_next_run() {
     }
     let (done, text) = recover(&data, "no");
     assert!(
-        !done && text.contains("A recovery was interrupted"),
+        !done && text.contains("Rolled back an interrupted recovery"),
         "{text}"
     );
     cluster::start(&mut members);

@@ -53,15 +53,15 @@ async fn a_cluster_gets_past_an_entry_that_cannot_be_applied_and_loses_nothing_e
     };
     for member in &members {
         for (index, words) in [
-            (index + 1, "this version can apply the entry"),
-            (index + 2, "holds no entry"),
+            (index + 1, "because this version can apply it"),
+            (index + 2, "has no entry"),
         ] {
             let (done, said) = skip(member, index);
             assert!(!done && said.contains(words), "{said}");
         }
         for words in [
-            "took the content out of the entry",
-            "the entry has no content",
+            "replaced the entry with a no-op",
+            "the entry is already a no-op",
         ] {
             let (done, said) = skip(member, index);
             assert!(done && said.contains(words), "{said}");

@@ -79,7 +79,7 @@ async fn a_backup_of_version_0_1_0_restores_and_its_cluster_continues_it() {
     let mut member = member.with(&["--backup-retention", "0"]);
     copy_directory(&fixture.join("data"), &member.data_dir());
     member.start();
-    member.wait_for_log("the backup goes on");
+    member.wait_for_log("resumed continuous backup");
     let last = put(&member, 20).await.expect("it serves");
     let expected = hash(&member, last).await;
     assert!(member.terminate().success());
@@ -107,12 +107,14 @@ async fn a_restore_drill_with_the_same_cluster_id_does_not_hide_an_idle_cluster(
     production.wait_for_log("another cluster with the same id is writing backups");
     until_restorable(place, revision).await;
     let refusal = verify_fails(place, &["--revision", &drilled.to_string()]);
-    assert!(refusal.contains("the backup ends with"), "{refusal}");
+    assert!(refusal.contains("newer than the backup"), "{refusal}");
     let clone = &timelines(place)[1];
     assert_eq!(clone["remark"], "used only with --timeline");
     let name = clone["timeline"].as_str().expect("a name");
     assert!(verify(place, &["--timeline", name]).contains(&format!("revision {drilled} ")));
-    assert!(verify_fails(place, &["--timeline", "other"]).contains("no timeline other"));
+    assert!(
+        verify_fails(place, &["--timeline", "other"]).contains("timeline other does not exist")
+    );
 }
 
 #[tokio::test]
@@ -137,7 +139,7 @@ async fn a_deleted_last_segment_fails_verify() {
     let last = objects(place, "log-").pop().expect("there is a segment");
     std::fs::remove_file(last).expect("it exists");
     let refusal = verify_fails(place, &[]);
-    assert!(refusal.contains("but are missing"), "{refusal}");
+    assert!(refusal.contains("but are now missing"), "{refusal}");
 }
 
 #[tokio::test]
@@ -164,7 +166,7 @@ async fn a_write_keeps_its_time_when_the_next_leader_uploads_it() {
     let mut maintenance = members[first].maintenance().await;
     let moved = maintenance.move_leader(pb::MoveLeaderRequest { target_id });
     moved.await.expect("it leads");
-    members[next].wait_for_log("the backup goes on");
+    members[next].wait_for_log("resumed continuous backup");
     let later = put(&members[next], 1).await.expect("it leads");
     until_restorable(place, later).await;
 
