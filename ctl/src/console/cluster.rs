@@ -135,7 +135,7 @@ impl Members {
             ..Member::default()
         };
         let Some(client) = self.client_of(client, member) else {
-            shown.error = "it has no client address yet".to_owned();
+            shown.error = "the member has not published a client URL yet".to_owned();
             return shown;
         };
         let both = async { tokio::join!(client.status(), client.metrics()) };
@@ -146,7 +146,7 @@ impl Members {
                 shown.pulse = metrics.ok().map(|page| Pulse::read(&page));
             }
             Ok((Err(error), _)) => shown.error = error.to_string(),
-            Err(_) => shown.error = "it does not answer".to_owned(),
+            Err(_) => shown.error = "the status request timed out".to_owned(),
         }
         shown
     }

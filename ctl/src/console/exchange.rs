@@ -246,7 +246,7 @@ pub(crate) async fn import(client: &Client, changes: &[Change]) -> Result<Change
             words: match begin {
                 0 => refusal.words,
                 _ => format!(
-                    "the first {begin} keys are written; then: {}",
+                    "the import failed after writing the first {begin} keys: {}",
                     refusal.words
                 ),
             },
@@ -288,7 +288,7 @@ fn parse(text: &str) -> Result<Vec<Entry>, String> {
         Err(_) => {
             let documents = Yaml::load_from_str(text).map_err(|error| error.to_string())?;
             let [document] = &documents[..] else {
-                return Err("the file must hold one document".to_owned());
+                return Err("the file must contain exactly one YAML document".to_owned());
             };
             plain(document)?
         }
@@ -301,21 +301,25 @@ fn parse(text: &str) -> Result<Vec<Entry>, String> {
                     value: value.into_bytes(),
                 }),
                 _ => Err(format!(
-                    "the value of {key:?} is no text: put it into quotes"
+                    "the value of {key:?} is not a string; put it in quotes"
                 )),
             };
             map.into_iter().map(entry).collect::<Result<Vec<_>, _>>()?
         }
         Value::Array(list) => list.iter().map(entry).collect::<Result<_, _>>()?,
-        _ => return Err("the file holds neither a list of keys nor a map".to_owned()),
+        _ => {
+            return Err(
+                "the file must contain a list of entries or a map of keys to values".to_owned(),
+            );
+        }
     };
     entries.sort();
     if let Some(pair) = entries.windows(2).find(|pair| pair[0].key == pair[1].key) {
         let key = String::from_utf8_lossy(&pair[0].key);
-        return Err(format!("the key {key:?} is there twice"));
+        return Err(format!("duplicate key {key:?}"));
     }
     if entries.first().is_some_and(|entry| entry.key.is_empty()) {
-        return Err("a key is empty".to_owned());
+        return Err("the file contains an empty key".to_owned());
     }
     Ok(entries)
 }
@@ -327,7 +331,7 @@ fn entry(entry: &Value) -> Result<Entry, String> {
             .decode(text)
             .map_err(|error| format!("{name}Base64: {error}")),
         _ => Err(format!(
-            "an entry needs a text named {name} or {name}Base64: {entry}"
+            "each entry needs exactly one of the string fields {name} and {name}Base64: {entry}"
         )),
     };
     Ok(Entry {
@@ -349,13 +353,20 @@ fn plain(node: &Yaml<'_>) -> Result<Value, String> {
             let mut map = Map::new();
             for (key, value) in pairs {
                 let Yaml::Value(Scalar::String(key)) = key else {
-                    return Err("a name in the file is no text: put it into quotes".to_owned());
+                    return Err(
+                        "a map key in the file is not a string; put it in quotes".to_owned()
+                    );
                 };
                 map.insert(key.to_string(), plain(value)?);
             }
             Value::Object(map)
         }
-        _ => return Err("the file uses a part of YAML that has no place here".to_owned()),
+        _ => {
+            return Err(
+                "the file uses an unsupported YAML feature; use only strings, lists and maps"
+                    .to_owned(),
+            );
+        }
     })
 }
 
@@ -403,13 +414,13 @@ mod tests {
             .map(|entry| (&entry.key[..], &entry.value[..]));
         assert!(texts.eq([(&b"/a"[..], &b"1"[..]), (b"/b", b"two")]));
         for (text, words) in [
-            ("/a: 1", "put it into quotes"),
-            ("- key: a", "named value"),
+            ("/a: 1", "put it in quotes"),
+            ("- key: a", "string fields value and valueBase64"),
             (
                 "[{\"key\":\"a\",\"value\":\"\"},{\"key\":\"a\",\"value\":\"\"}]",
-                "twice",
+                "duplicate key \"a\"",
             ),
-            ("text", "neither a list"),
+            ("text", "must contain a list"),
             ("\"\": a", "empty"),
             ("a: [", ""),
         ] {

@@ -55,20 +55,22 @@ impl Guard {
         let text = |name: HeaderName| headers.get(name).map(HeaderValue::to_str).transpose();
         let host = text(header::HOST).ok().flatten().unwrap_or_default();
         if !self.is_own(host) {
-            return Err(refuse("this is not the console's address"));
+            return Err(refuse(
+                "the Host header does not match the console's address or a --listen-name",
+            ));
         }
         let scheme = if self.is_tls { "https" } else { "http" };
         match text(header::ORIGIN) {
             Ok(None) => {}
             Ok(Some(origin)) if origin == format!("{scheme}://{host}") => {}
-            _ => return Err(refuse("another page may not ask the console")),
+            _ => return Err(refuse("cross-origin requests are not allowed")),
         }
         let (token, rest) = path[1.min(path.len())..]
             .split_once('/')
             .unwrap_or_default();
         let is_right = verify_slices_are_equal(token.as_bytes(), self.token.as_bytes());
         is_right.map(|()| rest).map_err(|_| {
-            refuse("the address lacks its token: use the one that quoratectl ui printed")
+            refuse("missing or invalid token: use the full URL that quoratectl ui printed")
         })
     }
 

@@ -66,7 +66,7 @@ pub(crate) fn lease_id(text: &str) -> Result<i64, Refusal> {
     }
     let id = u64::from_str_radix(text, 16);
     id.map(u64::cast_signed)
-        .map_err(|_| Refusal::request("a lease is named by hexadecimal digits"))
+        .map_err(|_| Refusal::request("the lease ID must be hexadecimal"))
 }
 
 /// A key and a moment.
@@ -161,7 +161,8 @@ pub(crate) async fn change(client: &Client, changes: &[Change]) -> Result<Change
     let answer = client.txn(request).await?;
     if !answer.succeeded {
         return Err(Refusal::conflict(
-            "somebody else has changed this meanwhile; nothing was written",
+            "write conflict: another client changed a key after it was read; the transaction was \
+             not applied",
         ));
     }
     Ok(Changed {
@@ -280,7 +281,7 @@ async fn events(
             }
         };
         if response.canceled {
-            let words = "the history was compacted meanwhile";
+            let words = "the history was compacted while it was being read";
             return Err(Refusal::new(StatusCode::BAD_GATEWAY, words));
         }
         let is_progress = response.events.is_empty();

@@ -215,7 +215,11 @@ impl Console {
     async fn silence(&self) -> Refusal {
         let words = match self.client.channel().await {
             Err(error) => error.to_string(),
-            Ok(_) => "the cluster does not answer; what was to be written may have been".to_owned(),
+            Ok(_) => {
+                "the request to the cluster timed out; if it was a write, it may still have been \
+                 applied"
+                    .to_owned()
+            }
         };
         Refusal::new(StatusCode::GATEWAY_TIMEOUT, words)
     }
@@ -260,7 +264,7 @@ impl Console {
 
     async fn folder(&self, folder: Folder) -> Result<Entries, Refusal> {
         if folder.separator.0.is_empty() {
-            return Err(Refusal::request("a separator has at least one character"));
+            return Err(Refusal::request("the separator must not be empty"));
         }
         let wanted = folder::Wanted {
             prefix: folder.prefix.0,
@@ -317,7 +321,7 @@ impl Console {
 }
 
 fn nothing() -> Refusal {
-    Refusal::new(StatusCode::NOT_FOUND, "there is nothing here")
+    Refusal::new(StatusCode::NOT_FOUND, "not found")
 }
 
 fn read<T: DeserializeOwned>(body: &[u8]) -> Result<T, Refusal> {

@@ -27,7 +27,7 @@ impl<'de> Deserialize<'de> for Octets {
         let bytes: Result<Vec<u8>, _> = text.chars().map(u8::try_from).collect();
         bytes
             .map(Self)
-            .map_err(|_| D::Error::custom("a character that stands for no byte"))
+            .map_err(|_| D::Error::custom("a byte string contains a character above U+00FF"))
     }
 }
 

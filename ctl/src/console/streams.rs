@@ -87,7 +87,7 @@ async fn tell_changes(client: &Client, prefix: &[u8], parts: &Parts) -> Result<(
         let (_, response) = watches.next().await.map_err(|error| error.to_string())?;
         if response.canceled {
             return Err(match response.cancel_reason.as_str() {
-                "" => "the server ended the watch".to_owned(),
+                "" => "the server canceled the watch".to_owned(),
                 reason => reason.to_owned(),
             });
         }

@@ -15,21 +15,21 @@ export async function accessView() {
 }
 function draw(access) {
     const words = access.enabled
-        ? "Authentication is on: everybody needs a user, and may do what the user's roles say."
-        : "Authentication is off: whoever reaches the cluster may do everything.";
+        ? "Authentication is enabled: clients must log in, and their roles determine their permissions."
+        : "Authentication is disabled: any client that can reach the cluster has full access.";
     const row = (name, cell) => h("tr", {}, h("td", {}, quoted(name)), h("td", {}, cell));
     const names = (names) => names.map((name) => [h("span", { class: "badge accent" }, quoted(name)), " "]);
     const users = access.users.map((user) => row(user.name, user.roles.length ? names(user.roles) : "no roles"));
     const roles = access.roles.map((role) => row(role.name, permissions(role.name, role.permissions)));
     const table = (head, rows) => h("div", { class: "wide" }, h("table", {}, h("tr", {}, head.map((name) => h("th", {}, name))), rows));
     return h("main", { class: "page" }, h("h2", {}, "Access"), h("p", { class: `notice ${access.enabled ? "" : "warn"}` }, words), access.partial &&
-        h("p", { class: "muted" }, "You see yourself only: other users are for those with the role root."), access.users.length > 0 && asker(access), h("h2", {}, "Users"), users.length ? table(["User", "Roles"], users) : h("p", { class: "muted" }, "There are none."), h("h2", {}, "Roles"), roles.length ? table(["Role", "May"], roles) : h("p", { class: "muted" }, "There are none."));
+        h("p", { class: "muted" }, "Only your own user is shown. Listing other users requires the root role."), access.users.length > 0 && asker(access), h("h2", {}, "Users"), users.length ? table(["User", "Roles"], users) : h("p", { class: "muted" }, "No users."), h("h2", {}, "Roles"), roles.length ? table(["Role", "Permissions"], roles) : h("p", { class: "muted" }, "No roles."));
 }
 function permissions(role, permissions) {
     if (role === "root")
-        return "read and write everything, and administer the cluster";
+        return "read and write all keys, and administer the cluster";
     if (!permissions.length)
-        return "nothing yet";
+        return "no permissions";
     return h("ul", { class: "plain-list" }, permissions.map((permission) => h("li", {}, describe(permission))));
 }
 function describe(permission) {
@@ -40,16 +40,16 @@ function describe(permission) {
     if (prefix === "")
         return [badge, " all keys"];
     if (prefix !== undefined)
-        return [badge, " all keys that begin with ", keyText(prefix, state.separator)];
+        return [badge, " all keys with the prefix ", keyText(prefix, state.separator)];
     if (end === "")
         return [badge, " the key ", keyText(key, state.separator)];
     if (end === "\0")
-        return [badge, " all keys from ", keyText(key, state.separator), " on"];
+        return [badge, " all keys from ", keyText(key, state.separator), " onward"];
     return [
         badge,
         " the keys from ",
         keyText(key, state.separator),
-        " up to ",
+        " up to but not including ",
         h("span", { class: "key" }, quotedBytes(end)),
     ];
 }
@@ -68,17 +68,17 @@ function asker(access) {
         const asked = bytesOf(key.value);
         const { read, write, reasons } = verdict(access, user.value, asked);
         const can = read && write
-            ? "may read and write it"
+            ? "can read and write this key"
             : read
-                ? "may only read it"
+                ? "can only read this key"
                 : write
-                    ? "may only write it"
-                    : "may do nothing to it";
-        const because = reasons.map(({ role, permission }) => h("li", {}, "role ", quoted(role), ": ", permission ? describe(permission) : "everything"));
+                    ? "can only write this key"
+                    : "has no access to this key";
+        const because = reasons.map(({ role, permission }) => h("li", {}, "role ", quoted(role), ": ", permission ? describe(permission) : "full access"));
         answer.replaceChildren();
         if (!asked)
             return;
         answer.append(quoted(user.value), " ", h("b", {}, can), h("ul", { class: "plain-list" }, because));
     }
-    return h("div", { class: "card" }, h("div", { class: "bar" }, "What may", user, "do to the key", key), answer);
+    return h("div", { class: "card" }, h("div", { class: "bar" }, "Check the access of user", user, "to key", key), answer);
 }

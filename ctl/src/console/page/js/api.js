@@ -18,7 +18,7 @@ async function post(name, body, signal) {
     catch (error) {
         if (signal?.aborted)
             throw error;
-        throw new Refused(0, "quoratectl ui does not answer: has it ended?");
+        throw new Refused(0, "Cannot reach quoratectl ui. Check that it is still running.");
     }
     if (response.ok)
         return response;

@@ -11,13 +11,12 @@ export function edit(seen, done) {
     const text = editable(seen.value);
     const area = areaOf(text?.lines ?? hexOf(seen.value).replaceAll(/(..)/g, "$1 ").trimEnd());
     const isHex = text === undefined;
-    const dialog = openDialog(["Edit ", keyText(seen.key, state.separator)], isHex &&
-        h("p", { class: "muted" }, "A text field cannot hold this value: these are its bytes in hexadecimal digits."), area, text && languageOf(text.lines) === "JSON" && h("div", {}, button("Lay out", layOut)), actions(close, "Review the change", () => {
+    const dialog = openDialog(["Edit ", keyText(seen.key, state.separator)], isHex && h("p", { class: "muted" }, "This value cannot be edited as text, so it is shown in hexadecimal."), area, text && languageOf(text.lines) === "JSON" && h("div", {}, button("Format JSON", layOut)), actions(close, "Review the change", () => {
         const value = isHex
             ? bytesOfHex(area.value)
             : bytesOf(text.end === "\n" ? area.value : area.value.replaceAll("\n", text.end));
         if (value === undefined)
-            throw new Error("These are not pairs of hexadecimal digits.");
+            throw new Error("Invalid hexadecimal: enter two digits per byte.");
         review(seen, value, "Save", done);
         dialog.close();
     }));
@@ -42,10 +41,10 @@ export function create(prefix, start, done) {
     const name = h("input", { value: start, class: "mono", "aria-label": "Key", spellcheck: "false" });
     const lease = h("input", { class: "mono", placeholder: "none", "aria-label": "Lease", spellcheck: "false" });
     const area = areaOf("");
-    const dialog = openDialog(["New key below ", keyText(prefix, state.separator)], h("label", { class: "field" }, "Name below this folder", name), h("label", { class: "field" }, "Value", area), h("label", { class: "field" }, "Lease that it ends with", lease), actions(close, "Review the change", () => {
+    const dialog = openDialog(["New key under ", keyText(prefix, state.separator)], h("label", { class: "field" }, "Key name, relative to this folder", name), h("label", { class: "field" }, "Value", area), h("label", { class: "field" }, "Lease ID (optional)", lease), actions(close, "Review the change", () => {
         const key = prefix + bytesOf(name.value);
         if (!key)
-            throw new Error("A key has at least one character.");
+            throw new Error("The key must not be empty.");
         review({ ...absent(key), lease: lease.value.trim() }, bytesOf(area.value), "Create", done);
         dialog.close();
     }));
@@ -67,7 +66,7 @@ export function review(seen, value, label, done) {
     save.focus();
     async function compare() {
         const before = seen.deleted ? undefined : seen.value;
-        const notes = [spoiled(seen, value), value !== undefined && before === value && "The value stays as it is."];
+        const notes = [spoiled(seen, value), value !== undefined && before === value && "The value is unchanged."];
         place.replaceChildren(...notes.filter((note) => note !== false).map((note) => h("p", { class: "notice warn" }, note)), await differenceView(before, value));
     }
     async function run() {
@@ -91,10 +90,10 @@ export function review(seen, value, label, done) {
         const { version } = await ask("key", { key: seen.key, revision: 0 });
         const now = version ?? absent(seen.key);
         trouble.textContent = now.deleted
-            ? "Somebody else has deleted this key meanwhile. Nothing was written. Below is what you would write now."
-            : `Somebody else has changed this key at revision ${now.modified}. Nothing was written. ` +
-                "Below is the difference between their value and yours.";
-        save.textContent = `${label} all the same`;
+            ? "Another client deleted this key, so nothing was written. Your change is shown below."
+            : `Another client changed this key at revision ${now.modified}, so nothing was written. ` +
+                "The diff below compares the current value with yours.";
+        save.textContent = `${label} anyway`;
         seen = now;
         await compare();
     }
@@ -105,7 +104,7 @@ function spoiled(seen, value) {
     if (before === undefined || after === undefined || seen.deleted)
         return false;
     const isSpoiled = languageOf(before) === "JSON" && languageOf(after) !== "JSON";
-    return isSpoiled && "The value was JSON, and the new one is not.";
+    return isSpoiled && "The old value is valid JSON, but the new value is not.";
 }
 function areaOf(text) {
     const area = h("textarea", { class: "mono", rows: 18, spellcheck: "false", "aria-label": "Value", dir: "ltr" });

@@ -12,7 +12,7 @@ const SLOW_SYNC_MS = 10;
 /** Kept while other views are shown. */
 const samples = new Map();
 export function clusterView() {
-    const place = h("div", {}, h("p", { class: "muted" }, "reading…"));
+    const place = h("div", {}, h("p", { class: "muted" }, "Loading…"));
     const view = h("main", { class: "page" }, place);
     void (async () => {
         do {
@@ -45,19 +45,19 @@ function draw(cluster) {
         ...alarms.map((alarm) => ["bad", `Alarm ${alarm.kind} on member ${alarm.member}`]),
         ...slow.map((member) => [
             "warn",
-            [quoted(member.name), ` has a slow disk: a sync takes ${syncMs(member.id).toFixed(0)} ms on average`],
+            [quoted(member.name), ` has a slow disk: WAL fsync takes ${syncMs(member.id).toFixed(0)} ms on average`],
         ]),
     ];
-    const names = ["Member", "Version", "Database", "Applied", "Behind", "Sync", "Memory", ""];
+    const names = ["Member", "Version", "Database", "Applied index", "Lag", "WAL fsync", "Memory", ""];
     const isPlotted = members.some((member) => (samples.get(member.id)?.length ?? 0) > 1);
     return [
         h("div", { class: "bar" }, h("h2", {}, "Cluster"), h("span", { class: "muted mono" }, cluster.id)),
         ...notices.map(([kind, words]) => h("p", { class: `notice ${kind}` }, words)),
         !notices.length &&
-            h("p", { class: "notice" }, `${members.length === 1 ? "The member answers" : `All ${members.length} members answer`}, and there is no alarm.`),
+            h("p", { class: "notice" }, `${members.length === 1 ? "The member is" : `All ${members.length} members are`} reachable. No alarms are active.`),
         h("div", { class: "wide card" }, h("table", {}, h("tr", {}, names.map((name) => h("th", {}, name))), members.map((member) => row(member, latest)))),
         isPlotted &&
-            h("div", { class: "cards plots" }, plot("Requests", "/s", rates(members, (pulse) => pulse.requests + pulse.failed), SAMPLES_MAX), plot("Refused or failed", "/s", rates(members, (pulse) => pulse.failed), SAMPLES_MAX), plot("Disk sync of the log", "ms", means(members), SAMPLES_MAX)),
+            h("div", { class: "cards plots" }, plot("Requests", "/s", rates(members, (pulse) => pulse.requests + pulse.failed), SAMPLES_MAX), plot("Failed requests", "/s", rates(members, (pulse) => pulse.failed), SAMPLES_MAX), plot("WAL fsync latency", "ms", means(members), SAMPLES_MAX)),
         h("h2", {}, "Maintenance"),
         maintenance(cluster),
     ].filter((child) => child instanceof HTMLElement);
@@ -74,11 +74,11 @@ function row(member, latest) {
         h("div", { class: "muted mono" }, member.urls.join(" ")),
     ];
     if (!status)
-        return h("tr", {}, h("td", {}, name), h("td", { colspan: 7 }, h("span", { class: "badge bad" }, "does not answer")));
+        return h("tr", {}, h("td", {}, name), h("td", { colspan: 7 }, h("span", { class: "badge bad" }, "unreachable")));
     const behind = latest - status.applied;
     const quota = status.quota ? ` of ${size(status.quota)}` : "";
     const sync = syncMs(member.id);
-    const move = () => maintain(["Make ", quoted(member.name), " the leader"], "The present leader hands over. Writes wait for a moment, usually far less than a second.", "Hand over", { do: "lead", member: member.id });
+    const move = () => maintain(["Make ", quoted(member.name), " the leader"], "Writes pause during the leadership transfer, usually for much less than a second.", "Transfer leadership", { do: "lead", member: member.id });
     return h("tr", {}, h("td", {}, name), h("td", {}, status.version), h("td", {}, `${size(status.size)}${quota}`, h("div", { class: "muted" }, `${size(status.sizeInUse)} in use`)), h("td", {}, grouped(status.applied), h("div", { class: "muted" }, `term ${status.term}`)), h("td", {}, behind > 0 ? h("span", { class: behind > 1000 ? "badge warn" : "" }, `${grouped(behind)} entries`) : "0"), h("td", {}, sync ? `${sync.toPrecision(2)} ms` : "–"), h("td", {}, pulse?.memory ? size(pulse.memory) : "–"), h("td", {}, h("div", { class: "bar" }, h("a", { class: "button", href: `file/snapshot/${member.id}.db`, download: true }, "Snapshot"), canChange() && !member.isLeader && !member.isLearner && button("Make leader…", move))));
 }
 /** Milliseconds that a sync has taken of late, or since the member began. */
@@ -110,19 +110,19 @@ function maintain(title, what, label, work) {
 }
 function maintenance({ members, alarms }) {
     if (!canChange())
-        return h("p", { class: "muted" }, "Not from here: the console only reads.");
+        return h("p", { class: "muted" }, "Maintenance is unavailable while the console is read-only or shows a past revision.");
     const revision = Math.max(0, ...members.map((member) => member.status?.revision ?? 0));
     const task = (title, what, ...buttons) => h("div", { class: "card" }, h("h3", {}, title), h("p", { class: "muted" }, what), h("div", { class: "bar" }, buttons));
-    const compact = () => maintain(`Compact up to revision ${revision}`, `What keys held before revision ${revision} is forgotten for ever: this console can neither show nor restore it ` +
-        "any more. Present values stay. Watches that are further behind end.", "Compact", { do: "compact", revision });
-    const defragment = (member) => maintain(["Defragment ", quoted(member.name)], "An etcd member answers nobody while it rewrites its database: about a second for each 100 MB. Do one member after " +
-        "the other, the leader last. A Quorate member goes on answering.", "Defragment", { do: "defragment", member: member.id });
-    return h("div", { class: "cards" }, task("Compact", `Forgets the history before now (revision ${revision}).`, button("Compact…", compact)), task("Defragment", "Gives the space of what was deleted back to the disk.", members
+    const compact = () => maintain(`Compact up to revision ${revision}`, `Compaction permanently discards the key history before revision ${revision}. Current values are kept. ` +
+        "Watches that have not reached this revision are canceled.", "Compact", { do: "compact", revision });
+    const defragment = (member) => maintain(["Defragment ", quoted(member.name)], "An etcd member blocks all requests while it defragments, for about one second per 100 MB. Defragment one " +
+        "member at a time, and the leader last. A Quorate member keeps serving requests.", "Defragment", { do: "defragment", member: member.id });
+    return h("div", { class: "cards" }, task("Compact", `Discards the key history before the current revision (${revision}).`, button("Compact…", compact)), task("Defragment", "Returns unused space in the database file to the file system.", members
         .filter((member) => member.status)
         .map((member) => {
         const one = button("", () => defragment(member));
         one.append(quoted(member.name), "…");
         return one;
     })), alarms.length > 0 &&
-        task("Clear alarms", "For when their cause is gone; they come back if it is not.", button("Clear…", () => maintain("Clear all alarms", "Members accept writes again.", "Clear", { do: "disarm" }))));
+        task("Clear alarms", "Fix the cause first, or the alarms will be raised again.", button("Clear…", () => maintain("Clear all alarms", "The members will accept writes again.", "Clear", { do: "disarm" }))));
 }

@@ -20,7 +20,7 @@ export function importFile(done) {
     const trouble = h("p", { class: "notice bad", hidden: true, role: "alert" });
     const place = h("div", { class: "dialog-body" });
     const next = button("Preview", preview, { class: "main" });
-    const dialog = openDialog("Import keys", h("p", { class: "muted" }, "A file as the export makes it, or a map from keys to texts; JSON or YAML."), h("div", { class: "bar" }, file), area, place, trouble, h("div", { class: "actions" }, button("Cancel", () => dialog.close()), next));
+    const dialog = openDialog("Import keys", h("p", { class: "muted" }, "Choose or paste JSON or YAML: an exported file, or a map of keys to string values."), h("div", { class: "bar" }, file), area, place, trouble, h("div", { class: "actions" }, button("Cancel", () => dialog.close()), next));
     async function read() {
         const text = await file.files?.[0]?.text();
         if (text !== undefined)
@@ -33,14 +33,14 @@ export function importFile(done) {
             const wanted = changes.filter((change) => change.before?.value !== change.value);
             const same = changes.length - wanted.length;
             const created = wanted.filter((change) => !change.before).length;
-            const way = transactions === 1 ? "in one transaction" : `in ${transactions} transactions, one after the other`;
+            const way = transactions === 1 ? "in one transaction" : `in ${transactions} separate transactions`;
             const rows = wanted.slice(0, 200).map((change) => {
                 const body = h("div");
                 const open = async () => body.replaceChildren(await differenceView(change.before?.value, change.value));
                 const badge = h("span", { class: `badge ${change.before ? "accent" : "good"}` }, change.before ? "changed" : "new");
                 return h("details", { ontoggle: () => void open() }, h("summary", {}, badge, " ", keyText(change.key, state.separator)), body);
             });
-            place.replaceChildren(h("p", {}, `${created} new, ${wanted.length - created} changed, ${same} as they are; ${way}.`), ...rows);
+            place.replaceChildren(h("p", {}, `${created} new, ${wanted.length - created} changed, ${same} unchanged; will be written ${way}.`), ...rows);
             if (wanted.length > rows.length)
                 place.append(h("p", { class: "muted" }, `… ${wanted.length - rows.length} more`));
             if (!wanted.length)

@@ -32,7 +32,7 @@ export class KeysView {
         hidden: true,
         oninput: () => this.searchSoon(),
     });
-    way = h("select", { "aria-label": "How to find", onchange: () => this.searchSoon() }, h("option", { value: "text" }, "containing"), h("option", { value: "prefix" }, "beginning with"), h("option", { value: "range" }, "from … to"));
+    way = h("select", { "aria-label": "Search mode", onchange: () => this.searchSoon() }, h("option", { value: "text" }, "containing"), h("option", { value: "prefix" }, "beginning with"), h("option", { value: "range" }, "from … to"));
     timer;
     searching = new AbortController();
     shown = 0;
@@ -60,14 +60,14 @@ export class KeysView {
             class: "mono",
             value: textOf(state.start) ?? "",
             placeholder: "all keys",
-            "aria-label": "Begin of all keys shown",
+            "aria-label": "Key prefix to show",
             onchange: () => {
                 state.start = bytesOf(start.value);
                 void followChanges(state.start);
                 void this.tree.reload();
             },
         });
-        return h("section", { class: "welcome" }, h("h2", {}, "Pick a key at the side"), h("table", { class: "shortcuts" }, keys(["/"], "find keys"), keys(["↑", "↓", "←", "→"], "walk through the tree; Enter opens"), keys(["*"], "open all folders beside this one"), keys(["e"], "edit the key that is shown"), keys(["1", "…", "5"], "keys, changes, leases, access, cluster")), h("label", { class: "field" }, "Show only keys that begin with", start), h("p", { class: "muted" }, "Useful where the user may not read everything."), canChange() &&
+        return h("section", { class: "welcome" }, h("h2", {}, "Select a key in the sidebar"), h("table", { class: "shortcuts" }, keys(["/"], "find keys"), keys(["↑", "↓", "←", "→"], "navigate the tree; Enter opens the selection"), keys(["*"], "expand all folders at this level"), keys(["e"], "edit the current key"), keys(["1", "…", "5"], "switch to Keys, Changes, Leases, Access or Cluster")), h("label", { class: "field" }, "Show only keys with this prefix", start), h("p", { class: "muted" }, "Set a prefix if your user does not have permission to read all keys."), canChange() &&
             h("p", {}, button("Import keys…", () => importFile(() => void this.tree.reload()))));
     }
     searchSoon() {
@@ -96,7 +96,7 @@ export class KeysView {
         this.tree.element.hidden = isOn;
         if (!isOn)
             return this.tree.draw();
-        const status = h("p", { class: "muted", role: "status" }, "searching…");
+        const status = h("p", { class: "muted", role: "status" }, "Searching…");
         const list = h("ul", { onkeydown: (event) => walk(event) });
         this.found.replaceChildren(status, list);
         const way = this.way.value;
@@ -116,7 +116,7 @@ export class KeysView {
                 status.textContent = isAll
                     ? `${grouped(count)} found`
                     : found.done
-                        ? `the first ${count}`
+                        ? `Showing the first ${count} matches`
                         : `${grouped(count)} found in ${grouped(found.searched)} of ${grouped(found.total)} keys…`;
             });
         }
@@ -128,11 +128,11 @@ export class KeysView {
     /** The revision whose keys are shown. */
     drawMoment() {
         if (state.revision === 0) {
-            fill(this.moment, button("Now: go back in time…", () => this.openMoment(), { class: "plain" }));
+            fill(this.moment, button("View a past revision…", () => this.openMoment(), { class: "plain" }));
             return;
         }
         const words = h("p", { class: "notice warn" }, "Keys as they were at revision ", h("b", {}, state.revision), ". ");
-        words.append(button("Back to now", () => this.goTo(0)));
+        words.append(button("Back to latest", () => this.goTo(0)));
         fill(this.moment, words, this.slider());
     }
     async openMoment() {
@@ -161,7 +161,7 @@ export class KeysView {
         const number = h("input", {
             type: "number",
             ...bounds,
-            "aria-label": "Number of the revision",
+            "aria-label": "Revision number",
             onchange: () => pick(number),
         });
         range.addEventListener("input", () => {

@@ -41,11 +41,11 @@ async function folderView(prefix) {
     const [count = 0] = await ask("counts", { prefixes: [prefix], revision: state.revision });
     const { version } = await ask("key", { key: prefix, revision: state.revision });
     const reload = () => go({ view: "keys", key: prefix });
-    return h("section", {}, back(), trail(prefix), h("p", {}, `A folder of ${grouped(count)} ${count === 1 ? "key" : "keys"}, folders below it included.`), h("div", { class: "bar" }, canChange() && button("New key…", () => create(prefix, "", (key) => go({ view: "keys", key }))), canChange() && button("Import…", () => importFile(reload)), exportLinks(prefix), h("a", { class: "button", href: addressOf({ view: "changes", key: prefix }) }, "Watch changes")), version && h("p", {}, "There is also a key with exactly this name."), version && (await valueView(version.value)));
+    return h("section", {}, back(), trail(prefix), h("p", {}, `This folder contains ${grouped(count)} ${count === 1 ? "key" : "keys"}, including subfolders.`), h("div", { class: "bar" }, canChange() && button("New key…", () => create(prefix, "", (key) => go({ view: "keys", key }))), canChange() && button("Import…", () => importFile(reload)), exportLinks(prefix), h("a", { class: "button", href: addressOf({ view: "changes", key: prefix }) }, "Watch changes")), version && h("p", {}, "There is also a key with exactly this name."), version && (await valueView(version.value)));
 }
 async function oneKey(key) {
     const { version } = await ask("key", { key, revision: state.revision });
-    const past = h("div", { class: "history" }, h("p", { class: "muted" }, "reading…"));
+    const past = h("div", { class: "history" }, h("p", { class: "muted" }, "Loading…"));
     const reload = () => window.dispatchEvent(new HashChangeEvent("hashchange"));
     void history(key, version, reload)
         .then((view) => past.replaceChildren(view))
@@ -54,8 +54,8 @@ async function oneKey(key) {
     const after = [h("h3", {}, "History"), past];
     if (!version) {
         const words = state.revision
-            ? `This key was not there at revision ${state.revision}.`
-            : "This key is not there now.";
+            ? `This key did not exist at revision ${state.revision}.`
+            : "This key does not exist.";
         return h("section", {}, head, h("p", { class: "notice" }, words), after);
     }
     const actions = canChange() && [
@@ -72,14 +72,14 @@ async function oneKey(key) {
 function facts(version) {
     const seen = live.kept.find((change) => change.now.key === version.key && change.now.modified === version.modified);
     const when = seen && `, at ${seen.at.toLocaleTimeString()}`;
-    const lease = h("dd", {}, version.lease ? leaseLink(version.lease) : "none: it stays until somebody deletes it");
+    const lease = h("dd", {}, version.lease ? leaseLink(version.lease) : "none (the key does not expire)");
     if (version.lease)
         void timeLeft(version.lease).then((left) => lease.append(left));
     const revision = (name, at, more) => [
         h("dt", {}, name),
         h("dd", {}, "revision ", h("b", {}, at), more),
     ];
-    return h("dl", { class: "facts" }, revision("Last change", version.modified, when), revision("Created", version.created, version.version === 1 ? ", never changed since" : `, written ${version.version} times`), h("dt", {}, "Lease"), lease);
+    return h("dl", { class: "facts" }, revision("Last modified", version.modified, when), revision("Created", version.created, version.version === 1 ? ", not modified since" : `, written ${version.version} times`), h("dt", {}, "Lease"), lease);
 }
 export function leaseLink(id) {
     return h("a", { class: "mono", href: addressOf({ view: "leases", key: id }) }, id);
@@ -116,14 +116,14 @@ async function history(key, now, reload) {
             button("Restore", () => review(now ?? absent(key), version.value, "Restore", reload)))));
         const names = ["", "", "Revision", "", "Lease", ""];
         const end = past.oldest > 1
-            ? `What was before revision ${past.oldest} is compacted.`
-            : "This is all: nothing has been compacted yet.";
+            ? `The history before revision ${past.oldest} has been compacted.`
+            : "This is the full history; nothing has been compacted.";
         list.replaceChildren(h("div", { class: "wide" }, h("table", {}, h("tr", {}, names.map((name) => h("th", {}, name))), rows)), more() ?? h("p", { class: "muted" }, end));
     }
     function what(version, place) {
         if (version.version === 1)
             return h("span", { class: "badge good" }, "created");
-        return `version ${version.version}${place === 0 && now ? ", as it is now" : ""}`;
+        return `version ${version.version}${place === 0 && now ? " (current)" : ""}`;
     }
     function more() {
         const before = versions.at(-1)?.modified ?? 0;
@@ -135,7 +135,7 @@ async function history(key, now, reload) {
         return button(words, () => extend({ key, before, deep: true }));
     }
     async function extend(asked) {
-        list.append(h("p", { class: "muted" }, "reading…"));
+        list.append(h("p", { class: "muted" }, "Loading…"));
         try {
             past = (await ask("history", asked));
             versions.push(...past.versions);

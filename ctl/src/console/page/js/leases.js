@@ -8,7 +8,7 @@ import { addressOf, canChange, state } from "./state.js";
 const PAUSE_MS = 2000;
 /** The view; one lease is marked if somebody came for it. */
 export function leasesView(marked) {
-    const place = h("div", {}, h("p", { class: "muted" }, "reading…"));
+    const place = h("div", {}, h("p", { class: "muted" }, "Loading…"));
     const view = h("main", { class: "page" }, place);
     void (async () => {
         do {
@@ -35,10 +35,10 @@ function draw({ leases, total, queues }, marked, view) {
         h("h2", {}, "Locks and elections"),
         queues.length
             ? h("div", { class: "cards" }, queues.map(queue))
-            : h("p", { class: "muted" }, "Nobody holds a lock or an office."),
+            : h("p", { class: "muted" }, "No active locks or elections."),
         h("h2", {}, `${total} ${total === 1 ? "lease" : "leases"}`),
-        h("p", { class: "muted" }, "A lease ends when nobody renews it, and its keys go with it. The next to end is first."),
-        leases.length < total && h("p", { class: "notice" }, `Only the first ${leases.length} were asked about.`),
+        h("p", { class: "muted" }, "A lease expires unless it is renewed, and its keys are then deleted. Sorted by time left."),
+        leases.length < total && h("p", { class: "notice" }, `Only the first ${leases.length} leases are shown.`),
         h("div", { class: "wide" }, h("table", {}, h("tr", {}, names.map((name) => h("th", {}, name))), rows)),
     ].filter((child) => child instanceof HTMLElement);
 }
@@ -47,8 +47,8 @@ function row(lease, isMarked, view) {
     bar.style.width = `${Math.min(100, (100 * lease.left) / Math.max(1, lease.granted))}%`;
     const key = (key) => h("li", {}, keyLink(key));
     const more = lease.keyCount - lease.keys.length;
-    const revoke = () => confirm(`End lease ${lease.id}`, `The lease ends at once, and its ${lease.keyCount} keys are deleted. Whoever renews it will be told that it is gone.`, "End the lease", () => ask("revoke", { id: lease.id }).then(() => view.querySelector(`[data-lease="${lease.id}"]`)?.remove()));
-    return h("tr", { class: isMarked ? "marked" : "", "data-lease": lease.id }, h("td", { class: "mono" }, lease.id), h("td", {}, `${lease.left} of ${lease.granted} s`), h("td", {}, h("div", { class: "meter" }, bar)), h("td", {}, lease.keyCount ? h("ul", { class: "plain-list" }, lease.keys.map(key)) : "none", more > 0 && `… ${more} more`), h("td", {}, canChange() && button("End…", revoke)));
+    const revoke = () => confirm(`Revoke lease ${lease.id}`, `Revoking the lease immediately deletes its ${lease.keyCount} key(s). Further keep-alives for it will fail.`, "Revoke the lease", () => ask("revoke", { id: lease.id }).then(() => view.querySelector(`[data-lease="${lease.id}"]`)?.remove()));
+    return h("tr", { class: isMarked ? "marked" : "", "data-lease": lease.id }, h("td", { class: "mono" }, lease.id), h("td", {}, `${lease.left} of ${lease.granted} s`), h("td", {}, h("div", { class: "meter" }, bar)), h("td", {}, lease.keyCount ? h("ul", { class: "plain-list" }, lease.keys.map(key)) : "none", more > 0 && `… ${more} more`), h("td", {}, canChange() && button("Revoke…", revoke)));
 }
 function keyLink(key) {
     return h("a", { href: addressOf({ view: "keys", key }) }, keyText(key, state.separator));
@@ -64,5 +64,5 @@ function queueCard(name, places, leases) {
         return [value, "lease ", leaseLink(place.lease), left !== undefined && ` (${left} s left)`];
     };
     const [holder, ...waiting] = places;
-    return h("div", { class: "card" }, h("h3", {}, h("a", { href: addressOf({ view: "keys", key: name + state.separator }) }, keyText(name, state.separator))), h("p", {}, h("span", { class: "badge good" }, isElection ? "leads" : "holds"), " ", one(holder)), h("ol", { class: "plain-list" }, waiting.map((place) => h("li", {}, h("span", { class: "badge" }, "waits"), " ", one(place)))));
+    return h("div", { class: "card" }, h("h3", {}, h("a", { href: addressOf({ view: "keys", key: name + state.separator }) }, keyText(name, state.separator))), h("p", {}, h("span", { class: "badge good" }, isElection ? "leader" : "holder"), " ", one(holder)), h("ol", { class: "plain-list" }, waiting.map((place) => h("li", {}, h("span", { class: "badge" }, "waiting"), " ", one(place)))));
 }

@@ -11,7 +11,7 @@ export const live = {
     /** The last revision that is known. */
     revision: 0,
     /** Why no changes come; empty while they do. */
-    trouble: "the stream of changes is being opened",
+    trouble: "Connecting to the watch stream…",
 };
 const listeners = new Set();
 let abort = new AbortController();
@@ -27,12 +27,12 @@ export async function followChanges(prefix) {
     while (!signal.aborted) {
         try {
             await follow("watch", { prefix }, signal, take);
-            live.trouble = "the stream of changes has ended";
+            live.trouble = "The watch stream closed. Reconnecting…";
         }
         catch (error) {
             if (signal.aborted)
                 return;
-            live.trouble = error instanceof Refused ? error.message : "the stream of changes is broken";
+            live.trouble = error instanceof Refused ? error.message : "The watch stream failed. Reconnecting…";
         }
         tell([]);
         await new Promise((resolve) => setTimeout(resolve, PAUSE_MS));

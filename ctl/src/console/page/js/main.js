@@ -66,7 +66,7 @@ function head() {
     };
     onChanges(tell);
     tell();
-    return h("header", {}, h("h1", {}, "Quorate"), h("nav", { "aria-label": "Views" }, VIEWS.map(link)), h("span", { class: "gap" }), isReadOnly && h("span", { class: "badge warn" }, "read-only"), user && h("span", { class: "badge" }, quoted(user)), h("span", { class: "muted mono endpoints" }, endpoints.join(", ")), dot, button("◐", changeLight, { class: "plain", title: "Light or dark", "aria-label": "Light or dark" }));
+    return h("header", {}, h("h1", {}, "Quorate"), h("nav", { "aria-label": "Views" }, VIEWS.map(link)), h("span", { class: "gap" }), isReadOnly && h("span", { class: "badge warn" }, "read-only"), user && h("span", { class: "badge" }, quoted(user)), h("span", { class: "muted mono endpoints" }, endpoints.join(", ")), dot, button("◐", changeLight, { class: "plain", title: "Toggle dark mode", "aria-label": "Toggle dark mode" }));
 }
 function changeLight() {
     const root = document.documentElement;

@@ -16,7 +16,7 @@ export function plot(title, unit, series, count) {
         mark.style.background = COLOURS[number % COLOURS.length];
         return h("span", {}, mark, quoted(name), " ", h("b", {}, show(values.at(-1) ?? 0)));
     });
-    return h("div", { class: "card" }, h("div", { class: "bar" }, h("h3", {}, title), h("span", { class: "gap" }), h("span", { class: "muted" }, `top ${show(top)}`)), s("svg", {
+    return h("div", { class: "card" }, h("div", { class: "bar" }, h("h3", {}, title), h("span", { class: "gap" }), h("span", { class: "muted" }, `axis max ${show(top)}`)), s("svg", {
         class: "plot",
         viewBox: `0 0 ${WIDTH} ${HEIGHT}`,
         preserveAspectRatio: "none",

@@ -188,7 +188,7 @@ export class TreeView {
         const entry = folder.entries[place];
         const margin = `${8 + depth * 16}px`;
         if (entry === undefined) {
-            const words = folder.error || "reading…";
+            const words = folder.error || "Loading…";
             const element = h("div", { class: `row words ${folder.error ? "bad" : ""}` }, words);
             element.style.paddingLeft = margin;
             return element;
@@ -206,7 +206,7 @@ export class TreeView {
             "aria-level": depth + 1,
             "aria-selected": String(isCursor),
             "aria-expanded": isFolder ? String(isOpen) : undefined,
-        }, h("span", { class: "twist" }, isFolder ? (isOpen ? "▾" : "▸") : ""), h("span", { class: "label" }, entry ? partText(entry, state.separator) : h("i", { class: "muted" }, "the folder's own key")), isFolder && h("span", { class: "count" }, count === undefined ? "" : grouped(count)));
+        }, h("span", { class: "twist" }, isFolder ? (isOpen ? "▾" : "▸") : ""), h("span", { class: "label" }, entry ? partText(entry, state.separator) : h("i", { class: "muted" }, "(key with the folder's name)")), isFolder && h("span", { class: "count" }, count === undefined ? "" : grouped(count)));
         element.style.paddingLeft = margin;
         element.onclick = () => this.pick(folder, entry);
         if (isCursor)

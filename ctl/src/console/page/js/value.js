@@ -34,13 +34,13 @@ export async function formsOf(value) {
 export function encodingOf(value) {
     if (/^[\0-\x7f]*$/.test(value))
         return "ASCII";
-    return textOf(value) === undefined ? "no UTF-8" : "UTF-8";
+    return textOf(value) === undefined ? "not UTF-8" : "UTF-8";
 }
 /** A value with its size and encoding, and a choice of forms. */
 export async function valueView(value, ...actions) {
     const forms = await formsOf(value);
     const place = h("div", {}, linesOf(forms[0]));
-    const choice = h("select", { "aria-label": "Shown as", onchange: () => place.replaceChildren(linesOf(forms[choice.selectedIndex])) }, forms.map((form) => h("option", {}, form.name)));
+    const choice = h("select", { "aria-label": "Display format", onchange: () => place.replaceChildren(linesOf(forms[choice.selectedIndex])) }, forms.map((form) => h("option", {}, form.name)));
     const facts = h("span", { class: "muted" }, `${size(value.length)}, ${encodingOf(value)}`);
     return h("div", { class: "value" }, h("div", { class: "bar" }, choice, facts, h("span", { class: "gap" }), actions), place);
 }
@@ -78,9 +78,9 @@ export async function differenceView(before, after) {
     const text = async (value) => value === undefined ? undefined : (await formsOf(value))[0].text;
     const [old, now] = [await text(before), await text(after)];
     if (before !== undefined && before === after)
-        return h("p", { class: "muted" }, "There is no difference.");
+        return h("p", { class: "muted" }, "The values are identical.");
     if (old === now)
-        return h("p", { class: "muted" }, "Only the spacing differs.");
+        return h("p", { class: "muted" }, "The values differ only in formatting.");
     const mark = (mark) => (text) => ({ mark, text });
     const lines = old === undefined || now === undefined
         ? (old ?? now ?? "").split("\n").map(mark(old === undefined ? "+" : "-"))

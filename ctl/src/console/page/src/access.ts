@@ -16,8 +16,8 @@ export async function accessView(): Promise<HTMLElement> {
 
 function draw(access: Access): HTMLElement {
   const words = access.enabled
-    ? "Authentication is on: everybody needs a user, and may do what the user's roles say."
-    : "Authentication is off: whoever reaches the cluster may do everything.";
+    ? "Authentication is enabled: clients must log in, and their roles determine their permissions."
+    : "Authentication is disabled: any client that can reach the cluster has full access.";
   const row = (name: string, cell: Child) => h("tr", {}, h("td", {}, quoted(name)), h("td", {}, cell));
   const names = (names: string[]) => names.map((name) => [h("span", { class: "badge accent" }, quoted(name)), " "]);
   const users = access.users.map((user) => row(user.name, user.roles.length ? names(user.roles) : "no roles"));
@@ -43,18 +43,18 @@ function draw(access: Access): HTMLElement {
     h("h2", {}, "Access"),
     h("p", { class: `notice ${access.enabled ? "" : "warn"}` }, words),
     access.partial &&
-      h("p", { class: "muted" }, "You see yourself only: other users are for those with the role root."),
+      h("p", { class: "muted" }, "Only your own user is shown. Listing other users requires the root role."),
     access.users.length > 0 && asker(access),
     h("h2", {}, "Users"),
-    users.length ? table(["User", "Roles"], users) : h("p", { class: "muted" }, "There are none."),
+    users.length ? table(["User", "Roles"], users) : h("p", { class: "muted" }, "No users."),
     h("h2", {}, "Roles"),
-    roles.length ? table(["Role", "May"], roles) : h("p", { class: "muted" }, "There are none."),
+    roles.length ? table(["Role", "Permissions"], roles) : h("p", { class: "muted" }, "No roles."),
   );
 }
 
 function permissions(role: string, permissions: Permission[]): Child {
-  if (role === "root") return "read and write everything, and administer the cluster";
-  if (!permissions.length) return "nothing yet";
+  if (role === "root") return "read and write all keys, and administer the cluster";
+  if (!permissions.length) return "no permissions";
   return h(
     "ul",
     { class: "plain-list" },
@@ -68,14 +68,14 @@ function describe(permission: Permission): Child {
   const prefix = prefixOf(permission);
   const badge = h("span", { class: `badge ${write ? "warn" : "good"}` }, verb);
   if (prefix === "") return [badge, " all keys"];
-  if (prefix !== undefined) return [badge, " all keys that begin with ", keyText(prefix, state.separator)];
+  if (prefix !== undefined) return [badge, " all keys with the prefix ", keyText(prefix, state.separator)];
   if (end === "") return [badge, " the key ", keyText(key, state.separator)];
-  if (end === "\0") return [badge, " all keys from ", keyText(key, state.separator), " on"];
+  if (end === "\0") return [badge, " all keys from ", keyText(key, state.separator), " onward"];
   return [
     badge,
     " the keys from ",
     keyText(key, state.separator),
-    " up to ",
+    " up to but not including ",
     h("span", { class: "key" }, quotedBytes(end)),
   ];
 }
@@ -100,18 +100,23 @@ function asker(access: Access): HTMLElement {
     const { read, write, reasons } = verdict(access, user.value, asked);
     const can =
       read && write
-        ? "may read and write it"
+        ? "can read and write this key"
         : read
-          ? "may only read it"
+          ? "can only read this key"
           : write
-            ? "may only write it"
-            : "may do nothing to it";
+            ? "can only write this key"
+            : "has no access to this key";
     const because = reasons.map(({ role, permission }) =>
-      h("li", {}, "role ", quoted(role), ": ", permission ? describe(permission) : "everything"),
+      h("li", {}, "role ", quoted(role), ": ", permission ? describe(permission) : "full access"),
     );
     answer.replaceChildren();
     if (!asked) return;
     answer.append(quoted(user.value), " ", h("b", {}, can), h("ul", { class: "plain-list" }, because));
   }
-  return h("div", { class: "card" }, h("div", { class: "bar" }, "What may", user, "do to the key", key), answer);
+  return h(
+    "div",
+    { class: "card" },
+    h("div", { class: "bar" }, "Check the access of user", user, "to key", key),
+    answer,
+  );
 }

@@ -185,7 +185,7 @@ async function post(name: string, body: unknown, signal?: AbortSignal): Promise<
     response = await fetch(`api/${name}`, { method: "POST", body: JSON.stringify(body), signal: signal ?? null });
   } catch (error) {
     if (signal?.aborted) throw error;
-    throw new Refused(0, "quoratectl ui does not answer: has it ended?");
+    throw new Refused(0, "Cannot reach quoratectl ui. Check that it is still running.");
   }
   if (response.ok) return response;
   const { error } = (await response.json()) as { error: string };

@@ -16,15 +16,14 @@ export function edit(seen: Version, done: Done): void {
   const isHex = text === undefined;
   const dialog = openDialog(
     ["Edit ", keyText(seen.key, state.separator)],
-    isHex &&
-      h("p", { class: "muted" }, "A text field cannot hold this value: these are its bytes in hexadecimal digits."),
+    isHex && h("p", { class: "muted" }, "This value cannot be edited as text, so it is shown in hexadecimal."),
     area,
-    text && languageOf(text.lines) === "JSON" && h("div", {}, button("Lay out", layOut)),
+    text && languageOf(text.lines) === "JSON" && h("div", {}, button("Format JSON", layOut)),
     actions(close, "Review the change", () => {
       const value = isHex
         ? bytesOfHex(area.value)
         : bytesOf(text.end === "\n" ? area.value : area.value.replaceAll("\n", text.end));
-      if (value === undefined) throw new Error("These are not pairs of hexadecimal digits.");
+      if (value === undefined) throw new Error("Invalid hexadecimal: enter two digits per byte.");
       review(seen, value, "Save", done);
       dialog.close();
     }),
@@ -52,13 +51,13 @@ export function create(prefix: Bytes, start: string, done: Done): void {
   const lease = h("input", { class: "mono", placeholder: "none", "aria-label": "Lease", spellcheck: "false" });
   const area = areaOf("");
   const dialog = openDialog(
-    ["New key below ", keyText(prefix, state.separator)],
-    h("label", { class: "field" }, "Name below this folder", name),
+    ["New key under ", keyText(prefix, state.separator)],
+    h("label", { class: "field" }, "Key name, relative to this folder", name),
     h("label", { class: "field" }, "Value", area),
-    h("label", { class: "field" }, "Lease that it ends with", lease),
+    h("label", { class: "field" }, "Lease ID (optional)", lease),
     actions(close, "Review the change", () => {
       const key = prefix + bytesOf(name.value);
-      if (!key) throw new Error("A key has at least one character.");
+      if (!key) throw new Error("The key must not be empty.");
       review({ ...absent(key), lease: lease.value.trim() }, bytesOf(area.value), "Create", done);
       dialog.close();
     }),
@@ -94,7 +93,7 @@ export function review(seen: Version, value: Bytes | undefined, label: string, d
 
   async function compare() {
     const before = seen.deleted ? undefined : seen.value;
-    const notes = [spoiled(seen, value), value !== undefined && before === value && "The value stays as it is."];
+    const notes = [spoiled(seen, value), value !== undefined && before === value && "The value is unchanged."];
     place.replaceChildren(
       ...notes.filter((note) => note !== false).map((note) => h("p", { class: "notice warn" }, note)),
       await differenceView(before, value),
@@ -121,10 +120,10 @@ export function review(seen: Version, value: Bytes | undefined, label: string, d
     const { version } = await ask("key", { key: seen.key, revision: 0 });
     const now = version ?? absent(seen.key);
     trouble.textContent = now.deleted
-      ? "Somebody else has deleted this key meanwhile. Nothing was written. Below is what you would write now."
-      : `Somebody else has changed this key at revision ${now.modified}. Nothing was written. ` +
-        "Below is the difference between their value and yours.";
-    save.textContent = `${label} all the same`;
+      ? "Another client deleted this key, so nothing was written. Your change is shown below."
+      : `Another client changed this key at revision ${now.modified}, so nothing was written. ` +
+        "The diff below compares the current value with yours.";
+    save.textContent = `${label} anyway`;
     seen = now;
     await compare();
   }
@@ -135,7 +134,7 @@ function spoiled(seen: Version, value: Bytes | undefined): string | false {
   const [before, after] = [readable(seen.value), value === undefined ? undefined : readable(value)];
   if (before === undefined || after === undefined || seen.deleted) return false;
   const isSpoiled = languageOf(before) === "JSON" && languageOf(after) !== "JSON";
-  return isSpoiled && "The value was JSON, and the new one is not.";
+  return isSpoiled && "The old value is valid JSON, but the new value is not.";
 }
 
 function areaOf(text: string): HTMLTextAreaElement {

@@ -24,7 +24,7 @@ export function changesView(prefix: Bytes): HTMLElement {
   });
   const pause = button("Pause", () => {
     isPaused = !isPaused;
-    pause.textContent = isPaused ? "Go on" : "Pause";
+    pause.textContent = isPaused ? "Resume" : "Pause";
     kept = live.kept;
     draw();
   });
@@ -55,15 +55,15 @@ export function changesView(prefix: Bytes): HTMLElement {
     const text = bytesOf(filter.value).toLowerCase();
     const wanted = kept.filter((change) => change.now.key.toLowerCase().includes(text));
     const more = isPaused ? live.kept.length && live.kept.indexOf(kept[0]!) : 0;
-    const all = `${grouped(live.count)} since this page was opened, revision ${live.revision}`;
-    status.textContent = live.trouble || (isPaused ? `Paused; ${grouped(Math.max(more, 0))} more have come` : all);
+    const all = `${grouped(live.count)} change(s) since this page was opened; now at revision ${live.revision}`;
+    status.textContent = live.trouble || (isPaused ? `Paused; ${grouped(Math.max(more, 0))} new change(s)` : all);
     const shown = wanted.slice(0, SHOWN_MAX).map((change) => {
       const row = rows.get(change) ?? rowOf(change);
       rows.set(change, row);
       return row;
     });
     if (!shown.length)
-      shown.push(h("p", { class: "card muted" }, "Nothing yet. Changes appear here as they happen."));
+      shown.push(h("p", { class: "card muted" }, "No changes yet. They appear here as they happen."));
     list.replaceChildren(...shown);
   }
 }
@@ -96,7 +96,7 @@ async function difference(now: Version, before: Version | null, bytes: number): 
   return h(
     "div",
     {},
-    isCut && h("p", { class: "muted" }, "Only the first bytes of long values are compared here."),
+    isCut && h("p", { class: "muted" }, "This value is large, so the diff covers only its beginning."),
     view,
   );
 }

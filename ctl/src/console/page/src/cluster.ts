@@ -20,7 +20,7 @@ interface Sample {
 const samples = new Map<string, Sample[]>();
 
 export function clusterView(): HTMLElement {
-  const place = h("div", {}, h("p", { class: "muted" }, "reading…"));
+  const place = h("div", {}, h("p", { class: "muted" }, "Loading…"));
   const view = h("main", { class: "page" }, place);
   void (async () => {
     do {
@@ -52,10 +52,10 @@ function draw(cluster: Cluster): HTMLElement[] {
     ...alarms.map((alarm): [string, Child] => ["bad", `Alarm ${alarm.kind} on member ${alarm.member}`]),
     ...slow.map((member): [string, Child] => [
       "warn",
-      [quoted(member.name), ` has a slow disk: a sync takes ${syncMs(member.id).toFixed(0)} ms on average`],
+      [quoted(member.name), ` has a slow disk: WAL fsync takes ${syncMs(member.id).toFixed(0)} ms on average`],
     ]),
   ];
-  const names = ["Member", "Version", "Database", "Applied", "Behind", "Sync", "Memory", ""];
+  const names = ["Member", "Version", "Database", "Applied index", "Lag", "WAL fsync", "Memory", ""];
   const isPlotted = members.some((member) => (samples.get(member.id)?.length ?? 0) > 1);
   return [
     h("div", { class: "bar" }, h("h2", {}, "Cluster"), h("span", { class: "muted mono" }, cluster.id)),
@@ -64,7 +64,7 @@ function draw(cluster: Cluster): HTMLElement[] {
       h(
         "p",
         { class: "notice" },
-        `${members.length === 1 ? "The member answers" : `All ${members.length} members answer`}, and there is no alarm.`,
+        `${members.length === 1 ? "The member is" : `All ${members.length} members are`} reachable. No alarms are active.`,
       ),
     h(
       "div",
@@ -91,12 +91,12 @@ function draw(cluster: Cluster): HTMLElement[] {
           SAMPLES_MAX,
         ),
         plot(
-          "Refused or failed",
+          "Failed requests",
           "/s",
           rates(members, (pulse) => pulse.failed),
           SAMPLES_MAX,
         ),
-        plot("Disk sync of the log", "ms", means(members), SAMPLES_MAX),
+        plot("WAL fsync latency", "ms", means(members), SAMPLES_MAX),
       ),
     h("h2", {}, "Maintenance"),
     maintenance(cluster),
@@ -115,20 +115,15 @@ function row(member: Member, latest: number): HTMLElement {
     h("div", { class: "muted mono" }, member.urls.join(" ")),
   ];
   if (!status)
-    return h(
-      "tr",
-      {},
-      h("td", {}, name),
-      h("td", { colspan: 7 }, h("span", { class: "badge bad" }, "does not answer")),
-    );
+    return h("tr", {}, h("td", {}, name), h("td", { colspan: 7 }, h("span", { class: "badge bad" }, "unreachable")));
   const behind = latest - status.applied;
   const quota = status.quota ? ` of ${size(status.quota)}` : "";
   const sync = syncMs(member.id);
   const move = () =>
     maintain(
       ["Make ", quoted(member.name), " the leader"],
-      "The present leader hands over. Writes wait for a moment, usually far less than a second.",
-      "Hand over",
+      "Writes pause during the leadership transfer, usually for much less than a second.",
+      "Transfer leadership",
       { do: "lead", member: member.id },
     );
   return h(
@@ -190,7 +185,12 @@ function maintain(title: Child, what: Child, label: string, work: Maintenance): 
 }
 
 function maintenance({ members, alarms }: Cluster): HTMLElement {
-  if (!canChange()) return h("p", { class: "muted" }, "Not from here: the console only reads.");
+  if (!canChange())
+    return h(
+      "p",
+      { class: "muted" },
+      "Maintenance is unavailable while the console is read-only or shows a past revision.",
+    );
   const revision = Math.max(0, ...members.map((member) => member.status?.revision ?? 0));
   const task = (title: string, what: string, ...buttons: Child[]) =>
     h(
@@ -203,26 +203,30 @@ function maintenance({ members, alarms }: Cluster): HTMLElement {
   const compact = () =>
     maintain(
       `Compact up to revision ${revision}`,
-      `What keys held before revision ${revision} is forgotten for ever: this console can neither show nor restore it ` +
-        "any more. Present values stay. Watches that are further behind end.",
+      `Compaction permanently discards the key history before revision ${revision}. Current values are kept. ` +
+        "Watches that have not reached this revision are canceled.",
       "Compact",
       { do: "compact", revision },
     );
   const defragment = (member: Member) =>
     maintain(
       ["Defragment ", quoted(member.name)],
-      "An etcd member answers nobody while it rewrites its database: about a second for each 100 MB. Do one member after " +
-        "the other, the leader last. A Quorate member goes on answering.",
+      "An etcd member blocks all requests while it defragments, for about one second per 100 MB. Defragment one " +
+        "member at a time, and the leader last. A Quorate member keeps serving requests.",
       "Defragment",
       { do: "defragment", member: member.id },
     );
   return h(
     "div",
     { class: "cards" },
-    task("Compact", `Forgets the history before now (revision ${revision}).`, button("Compact…", compact)),
+    task(
+      "Compact",
+      `Discards the key history before the current revision (${revision}).`,
+      button("Compact…", compact),
+    ),
     task(
       "Defragment",
-      "Gives the space of what was deleted back to the disk.",
+      "Returns unused space in the database file to the file system.",
       members
         .filter((member) => member.status)
         .map((member) => {
@@ -234,9 +238,9 @@ function maintenance({ members, alarms }: Cluster): HTMLElement {
     alarms.length > 0 &&
       task(
         "Clear alarms",
-        "For when their cause is gone; they come back if it is not.",
+        "Fix the cause first, or the alarms will be raised again.",
         button("Clear…", () =>
-          maintain("Clear all alarms", "Members accept writes again.", "Clear", { do: "disarm" }),
+          maintain("Clear all alarms", "The members will accept writes again.", "Clear", { do: "disarm" }),
         ),
       ),
   );

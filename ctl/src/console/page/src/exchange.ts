@@ -24,7 +24,7 @@ export function importFile(done: () => void): void {
   const next = button("Preview", preview, { class: "main" });
   const dialog = openDialog(
     "Import keys",
-    h("p", { class: "muted" }, "A file as the export makes it, or a map from keys to texts; JSON or YAML."),
+    h("p", { class: "muted" }, "Choose or paste JSON or YAML: an exported file, or a map of keys to string values."),
     h("div", { class: "bar" }, file),
     area,
     place,
@@ -49,7 +49,7 @@ export function importFile(done: () => void): void {
       const wanted = changes.filter((change) => change.before?.value !== change.value);
       const same = changes.length - wanted.length;
       const created = wanted.filter((change) => !change.before).length;
-      const way = transactions === 1 ? "in one transaction" : `in ${transactions} transactions, one after the other`;
+      const way = transactions === 1 ? "in one transaction" : `in ${transactions} separate transactions`;
       const rows = wanted.slice(0, 200).map((change) => {
         const body = h("div");
         const open = async () => body.replaceChildren(await differenceView(change.before?.value, change.value));
@@ -66,7 +66,7 @@ export function importFile(done: () => void): void {
         );
       });
       place.replaceChildren(
-        h("p", {}, `${created} new, ${wanted.length - created} changed, ${same} as they are; ${way}.`),
+        h("p", {}, `${created} new, ${wanted.length - created} changed, ${same} unchanged; will be written ${way}.`),
         ...rows,
       );
       if (wanted.length > rows.length)

@@ -38,7 +38,7 @@ export class KeysView {
   });
   private readonly way = h(
     "select",
-    { "aria-label": "How to find", onchange: () => this.searchSoon() },
+    { "aria-label": "Search mode", onchange: () => this.searchSoon() },
     h("option", { value: "text" }, "containing"),
     h("option", { value: "prefix" }, "beginning with"),
     h("option", { value: "range" }, "from … to"),
@@ -93,7 +93,7 @@ export class KeysView {
       class: "mono",
       value: textOf(state.start) ?? "",
       placeholder: "all keys",
-      "aria-label": "Begin of all keys shown",
+      "aria-label": "Key prefix to show",
       onchange: () => {
         state.start = bytesOf(start.value);
         void followChanges(state.start);
@@ -103,18 +103,18 @@ export class KeysView {
     return h(
       "section",
       { class: "welcome" },
-      h("h2", {}, "Pick a key at the side"),
+      h("h2", {}, "Select a key in the sidebar"),
       h(
         "table",
         { class: "shortcuts" },
         keys(["/"], "find keys"),
-        keys(["↑", "↓", "←", "→"], "walk through the tree; Enter opens"),
-        keys(["*"], "open all folders beside this one"),
-        keys(["e"], "edit the key that is shown"),
-        keys(["1", "…", "5"], "keys, changes, leases, access, cluster"),
+        keys(["↑", "↓", "←", "→"], "navigate the tree; Enter opens the selection"),
+        keys(["*"], "expand all folders at this level"),
+        keys(["e"], "edit the current key"),
+        keys(["1", "…", "5"], "switch to Keys, Changes, Leases, Access or Cluster"),
       ),
-      h("label", { class: "field" }, "Show only keys that begin with", start),
-      h("p", { class: "muted" }, "Useful where the user may not read everything."),
+      h("label", { class: "field" }, "Show only keys with this prefix", start),
+      h("p", { class: "muted" }, "Set a prefix if your user does not have permission to read all keys."),
       canChange() &&
         h(
           "p",
@@ -150,7 +150,7 @@ export class KeysView {
     this.found.hidden = !isOn;
     this.tree.element.hidden = isOn;
     if (!isOn) return this.tree.draw();
-    const status = h("p", { class: "muted", role: "status" }, "searching…");
+    const status = h("p", { class: "muted", role: "status" }, "Searching…");
     const list = h("ul", { onkeydown: (event: KeyboardEvent) => walk(event) });
     this.found.replaceChildren(status, list);
     const way = this.way.value as Way;
@@ -171,7 +171,7 @@ export class KeysView {
         status.textContent = isAll
           ? `${grouped(count)} found`
           : found.done
-            ? `the first ${count}`
+            ? `Showing the first ${count} matches`
             : `${grouped(count)} found in ${grouped(found.searched)} of ${grouped(found.total)} keys…`;
       });
     } catch (error) {
@@ -184,7 +184,7 @@ export class KeysView {
     if (state.revision === 0) {
       fill(
         this.moment,
-        button("Now: go back in time…", () => this.openMoment(), { class: "plain" }),
+        button("View a past revision…", () => this.openMoment(), { class: "plain" }),
       );
       return;
     }
@@ -195,7 +195,7 @@ export class KeysView {
       h("b", {}, state.revision),
       ". ",
     );
-    words.append(button("Back to now", () => this.goTo(0)));
+    words.append(button("Back to latest", () => this.goTo(0)));
     fill(this.moment, words, this.slider());
   }
 
@@ -226,7 +226,7 @@ export class KeysView {
     const number: HTMLInputElement = h("input", {
       type: "number",
       ...bounds,
-      "aria-label": "Number of the revision",
+      "aria-label": "Revision number",
       onchange: () => pick(number),
     });
     range.addEventListener("input", () => {

@@ -47,7 +47,7 @@ async function folderView(prefix: Bytes): Promise<HTMLElement> {
     {},
     back(),
     trail(prefix),
-    h("p", {}, `A folder of ${grouped(count)} ${count === 1 ? "key" : "keys"}, folders below it included.`),
+    h("p", {}, `This folder contains ${grouped(count)} ${count === 1 ? "key" : "keys"}, including subfolders.`),
     h(
       "div",
       { class: "bar" },
@@ -63,7 +63,7 @@ async function folderView(prefix: Bytes): Promise<HTMLElement> {
 
 async function oneKey(key: Bytes): Promise<HTMLElement> {
   const { version } = await ask("key", { key, revision: state.revision });
-  const past = h("div", { class: "history" }, h("p", { class: "muted" }, "reading…"));
+  const past = h("div", { class: "history" }, h("p", { class: "muted" }, "Loading…"));
   const reload = () => window.dispatchEvent(new HashChangeEvent("hashchange"));
   void history(key, version, reload)
     .then((view) => past.replaceChildren(view))
@@ -72,8 +72,8 @@ async function oneKey(key: Bytes): Promise<HTMLElement> {
   const after = [h("h3", {}, "History"), past];
   if (!version) {
     const words = state.revision
-      ? `This key was not there at revision ${state.revision}.`
-      : "This key is not there now.";
+      ? `This key did not exist at revision ${state.revision}.`
+      : "This key does not exist.";
     return h("section", {}, head, h("p", { class: "notice" }, words), after);
   }
   const actions = canChange() && [
@@ -91,7 +91,7 @@ async function oneKey(key: Bytes): Promise<HTMLElement> {
 function facts(version: Version): HTMLElement {
   const seen = live.kept.find((change) => change.now.key === version.key && change.now.modified === version.modified);
   const when = seen && `, at ${seen.at.toLocaleTimeString()}`;
-  const lease = h("dd", {}, version.lease ? leaseLink(version.lease) : "none: it stays until somebody deletes it");
+  const lease = h("dd", {}, version.lease ? leaseLink(version.lease) : "none (the key does not expire)");
   if (version.lease) void timeLeft(version.lease).then((left) => lease.append(left));
   const revision = (name: string, at: number, more: Child) => [
     h("dt", {}, name),
@@ -100,11 +100,11 @@ function facts(version: Version): HTMLElement {
   return h(
     "dl",
     { class: "facts" },
-    revision("Last change", version.modified, when),
+    revision("Last modified", version.modified, when),
     revision(
       "Created",
       version.created,
-      version.version === 1 ? ", never changed since" : `, written ${version.version} times`,
+      version.version === 1 ? ", not modified since" : `, written ${version.version} times`,
     ),
     h("dt", {}, "Lease"),
     lease,
@@ -170,8 +170,8 @@ async function history(key: Bytes, now: Version | null, reload: () => void): Pro
     const names = ["", "", "Revision", "", "Lease", ""];
     const end =
       past.oldest > 1
-        ? `What was before revision ${past.oldest} is compacted.`
-        : "This is all: nothing has been compacted yet.";
+        ? `The history before revision ${past.oldest} has been compacted.`
+        : "This is the full history; nothing has been compacted.";
     list.replaceChildren(
       h(
         "div",
@@ -193,7 +193,7 @@ async function history(key: Bytes, now: Version | null, reload: () => void): Pro
 
   function what(version: Version, place: number): Child {
     if (version.version === 1) return h("span", { class: "badge good" }, "created");
-    return `version ${version.version}${place === 0 && now ? ", as it is now" : ""}`;
+    return `version ${version.version}${place === 0 && now ? " (current)" : ""}`;
   }
 
   function more(): HTMLElement | undefined {
@@ -205,7 +205,7 @@ async function history(key: Bytes, now: Version | null, reload: () => void): Pro
   }
 
   async function extend(asked: { key: Bytes; before: number; deep: boolean }) {
-    list.append(h("p", { class: "muted" }, "reading…"));
+    list.append(h("p", { class: "muted" }, "Loading…"));
     try {
       past = (await ask("history", asked)) satisfies History;
       versions.push(...past.versions);

@@ -10,7 +10,7 @@ const PAUSE_MS = 2000;
 
 /** The view; one lease is marked if somebody came for it. */
 export function leasesView(marked: string): HTMLElement {
-  const place = h("div", {}, h("p", { class: "muted" }, "reading…"));
+  const place = h("div", {}, h("p", { class: "muted" }, "Loading…"));
   const view = h("main", { class: "page" }, place);
   void (async () => {
     do {
@@ -36,14 +36,14 @@ function draw({ leases, total, queues }: Leases, marked: string, view: HTMLEleme
     h("h2", {}, "Locks and elections"),
     queues.length
       ? h("div", { class: "cards" }, queues.map(queue))
-      : h("p", { class: "muted" }, "Nobody holds a lock or an office."),
+      : h("p", { class: "muted" }, "No active locks or elections."),
     h("h2", {}, `${total} ${total === 1 ? "lease" : "leases"}`),
     h(
       "p",
       { class: "muted" },
-      "A lease ends when nobody renews it, and its keys go with it. The next to end is first.",
+      "A lease expires unless it is renewed, and its keys are then deleted. Sorted by time left.",
     ),
-    leases.length < total && h("p", { class: "notice" }, `Only the first ${leases.length} were asked about.`),
+    leases.length < total && h("p", { class: "notice" }, `Only the first ${leases.length} leases are shown.`),
     h(
       "div",
       { class: "wide" },
@@ -68,9 +68,9 @@ function row(lease: Lease, isMarked: boolean, view: HTMLElement): HTMLElement {
   const more = lease.keyCount - lease.keys.length;
   const revoke = () =>
     confirm(
-      `End lease ${lease.id}`,
-      `The lease ends at once, and its ${lease.keyCount} keys are deleted. Whoever renews it will be told that it is gone.`,
-      "End the lease",
+      `Revoke lease ${lease.id}`,
+      `Revoking the lease immediately deletes its ${lease.keyCount} key(s). Further keep-alives for it will fail.`,
+      "Revoke the lease",
       () => ask("revoke", { id: lease.id }).then(() => view.querySelector(`[data-lease="${lease.id}"]`)?.remove()),
     );
   return h(
@@ -85,7 +85,7 @@ function row(lease: Lease, isMarked: boolean, view: HTMLElement): HTMLElement {
       lease.keyCount ? h("ul", { class: "plain-list" }, lease.keys.map(key)) : "none",
       more > 0 && `… ${more} more`,
     ),
-    h("td", {}, canChange() && button("End…", revoke)),
+    h("td", {}, canChange() && button("Revoke…", revoke)),
   );
 }
 
@@ -112,11 +112,11 @@ function queueCard(name: Bytes, places: Version[], leases: Lease[]): HTMLElement
       {},
       h("a", { href: addressOf({ view: "keys", key: name + state.separator }) }, keyText(name, state.separator)),
     ),
-    h("p", {}, h("span", { class: "badge good" }, isElection ? "leads" : "holds"), " ", one(holder!)),
+    h("p", {}, h("span", { class: "badge good" }, isElection ? "leader" : "holder"), " ", one(holder!)),
     h(
       "ol",
       { class: "plain-list" },
-      waiting.map((place) => h("li", {}, h("span", { class: "badge" }, "waits"), " ", one(place))),
+      waiting.map((place) => h("li", {}, h("span", { class: "badge" }, "waiting"), " ", one(place))),
     ),
   );
 }

@@ -20,7 +20,7 @@ export const live = {
   /** The last revision that is known. */
   revision: 0,
   /** Why no changes come; empty while they do. */
-  trouble: "the stream of changes is being opened",
+  trouble: "Connecting to the watch stream…",
 };
 
 const listeners = new Set<Listener>();
@@ -39,10 +39,10 @@ export async function followChanges(prefix: Bytes): Promise<void> {
   while (!signal.aborted) {
     try {
       await follow("watch", { prefix }, signal, take);
-      live.trouble = "the stream of changes has ended";
+      live.trouble = "The watch stream closed. Reconnecting…";
     } catch (error) {
       if (signal.aborted) return;
-      live.trouble = error instanceof Refused ? error.message : "the stream of changes is broken";
+      live.trouble = error instanceof Refused ? error.message : "The watch stream failed. Reconnecting…";
     }
     tell([]);
     await new Promise((resolve) => setTimeout(resolve, PAUSE_MS));

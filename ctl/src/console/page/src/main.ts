@@ -75,7 +75,7 @@ function head(): HTMLElement {
     user && h("span", { class: "badge" }, quoted(user)),
     h("span", { class: "muted mono endpoints" }, endpoints.join(", ")),
     dot,
-    button("◐", changeLight, { class: "plain", title: "Light or dark", "aria-label": "Light or dark" }),
+    button("◐", changeLight, { class: "plain", title: "Toggle dark mode", "aria-label": "Toggle dark mode" }),
   );
 }
 

@@ -34,7 +34,7 @@ export function plot(title: string, unit: string, series: Series[], count: numbe
       { class: "bar" },
       h("h3", {}, title),
       h("span", { class: "gap" }),
-      h("span", { class: "muted" }, `top ${show(top)}`),
+      h("span", { class: "muted" }, `axis max ${show(top)}`),
     ),
     s(
       "svg",

@@ -198,7 +198,7 @@ export class TreeView {
     const entry = folder.entries[place];
     const margin = `${8 + depth * 16}px`;
     if (entry === undefined) {
-      const words = folder.error || "reading…";
+      const words = folder.error || "Loading…";
       const element = h("div", { class: `row words ${folder.error ? "bad" : ""}` }, words);
       element.style.paddingLeft = margin;
       return element;
@@ -223,7 +223,7 @@ export class TreeView {
       h(
         "span",
         { class: "label" },
-        entry ? partText(entry, state.separator) : h("i", { class: "muted" }, "the folder's own key"),
+        entry ? partText(entry, state.separator) : h("i", { class: "muted" }, "(key with the folder's name)"),
       ),
       isFolder && h("span", { class: "count" }, count === undefined ? "" : grouped(count)),
     );

@@ -43,7 +43,7 @@ export async function formsOf(value: Bytes): Promise<Form[]> {
 
 export function encodingOf(value: Bytes): string {
   if (/^[\0-\x7f]*$/.test(value)) return "ASCII";
-  return textOf(value) === undefined ? "no UTF-8" : "UTF-8";
+  return textOf(value) === undefined ? "not UTF-8" : "UTF-8";
 }
 
 /** A value with its size and encoding, and a choice of forms. */
@@ -52,7 +52,7 @@ export async function valueView(value: Bytes, ...actions: Child[]): Promise<HTML
   const place = h("div", {}, linesOf(forms[0]!));
   const choice: HTMLSelectElement = h(
     "select",
-    { "aria-label": "Shown as", onchange: () => place.replaceChildren(linesOf(forms[choice.selectedIndex]!)) },
+    { "aria-label": "Display format", onchange: () => place.replaceChildren(linesOf(forms[choice.selectedIndex]!)) },
     forms.map((form) => h("option", {}, form.name)),
   );
   const facts = h("span", { class: "muted" }, `${size(value.length)}, ${encodingOf(value)}`);
@@ -102,8 +102,8 @@ export async function differenceView(before: Bytes | undefined, after: Bytes | u
   const text = async (value: Bytes | undefined) =>
     value === undefined ? undefined : (await formsOf(value))[0]!.text;
   const [old, now] = [await text(before), await text(after)];
-  if (before !== undefined && before === after) return h("p", { class: "muted" }, "There is no difference.");
-  if (old === now) return h("p", { class: "muted" }, "Only the spacing differs.");
+  if (before !== undefined && before === after) return h("p", { class: "muted" }, "The values are identical.");
+  if (old === now) return h("p", { class: "muted" }, "The values differ only in formatting.");
   const mark = (mark: "-" | "+") => (text: string) => ({ mark, text });
   const lines =
     old === undefined || now === undefined

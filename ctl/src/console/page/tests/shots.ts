@@ -55,7 +55,7 @@ await shot("welcome");
 await open(`#keys=${encodeURIComponent("/shop/prices/tea")}`, "key", ".difference");
 await open(`#keys=${encodeURIComponent("/shop/settings.yaml")}`, "yaml", ".versions");
 await open(`#keys=${encodeURIComponent("/registry/pods/shop/web-1")}`, "pod", ".versions");
-await open(`#keys=${encodeURIComponent("/shop/")}`, "folder", "text=A folder of");
+await open(`#keys=${encodeURIComponent("/shop/")}`, "folder", "text=This folder contains");
 await page.evaluate(() => {
   location.hash = `#keys=${encodeURIComponent("/shop/prices/tea")}`;
 });

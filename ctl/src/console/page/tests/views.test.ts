@@ -67,7 +67,7 @@ for (const setting of settings()) {
       await row("2").click();
       await page.getByRole("heading", { name: "/app/a/2" }).waitFor();
       const find = async (way: string, text: string, end: string, expected: string[]) => {
-        await page.getByLabel("How to find").selectOption(way);
+        await page.getByLabel("Search mode").selectOption(way);
         await page.getByLabel("Find keys").fill(text);
         if (end) await page.getByLabel("End of the range").fill(end);
         // The search begins when the typing rests.
@@ -172,7 +172,7 @@ for (const setting of settings()) {
       const shown = async (key: string, form: string) => {
         await open(at(key));
         await lines.first().waitFor();
-        assert.equal(await page.locator('[aria-label="Shown as"] option').first().innerText(), form);
+        assert.equal(await page.locator('[aria-label="Display format"] option').first().innerText(), form);
         return (await lines.allInnerTexts()).join("\n");
       };
       assert.match(await shown("/v/json", "JSON"), /"list": \[/);
@@ -185,7 +185,7 @@ for (const setting of settings()) {
       assert.match(await shown("/v/pod", "Kubernetes v1/Pod, protobuf"), /image: nginx:1\.27/);
       assert.match(await shown("/v/deployment", "Kubernetes apps/v1/Deployment, protobuf"), /replicas: 3/);
       assert.match(await shown("/v/bytes", "binary"), /ff 00 01 3c/);
-      assert.match(await page.locator(".value .bar").innerText(), /4 bytes, no UTF-8/);
+      assert.match(await page.locator(".value .bar").innerText(), /4 bytes, not UTF-8/);
     });
 
     test("nobody's change is overwritten in silence", async () => {
@@ -197,15 +197,15 @@ for (const setting of settings()) {
       await page.locator("dialog .added", { hasText: "mine" }).waitFor();
       put("/edit", "theirs");
       await page.getByRole("button", { name: "Save" }).click();
-      await page.getByRole("alert").filter({ hasText: "Somebody else has changed this key" }).waitFor();
+      await page.getByRole("alert").filter({ hasText: "Another client changed this key" }).waitFor();
       await page.locator("dialog .removed", { hasText: "theirs" }).waitFor();
       assert.equal(cluster.ctl("get", "/edit", "--print-value-only"), "theirs\n");
-      await page.getByRole("button", { name: "Save all the same" }).click();
+      await page.getByRole("button", { name: "Save anyway" }).click();
       await page.locator(".value .lines", { hasText: "mine" }).waitFor();
       assert.equal(cluster.ctl("get", "/edit", "--print-value-only"), "mine\n");
       await page.getByRole("button", { name: "Delete" }).click();
       await page.getByRole("dialog").getByRole("button", { name: "Delete" }).click();
-      await page.getByText("This key is not there now.").waitFor();
+      await page.getByText("This key does not exist.").waitFor();
       assert.equal(cluster.ctl("get", "/edit"), "");
     });
 
@@ -235,15 +235,15 @@ for (const setting of settings()) {
       put("/when/early", "changed");
       await open(at("/when/early"));
       await row("late").waitFor();
-      await page.getByRole("button", { name: /go back in time/ }).click();
-      await page.getByLabel("Number of the revision").fill(String(revision));
-      await page.getByLabel("Number of the revision").press("Enter");
+      await page.getByRole("button", { name: /View a past revision/ }).click();
+      await page.getByLabel("Revision number").fill(String(revision));
+      await page.getByLabel("Revision number").press("Enter");
       await page.getByText(`Keys as they were at revision ${revision}`).waitFor();
       await page.locator(".value .lines", { hasText: /^1\s*1$/ }).waitFor();
       await row("early").waitFor();
       assert.equal(await row("late").count(), 0);
       assert.equal(await page.getByRole("button", { name: "Edit" }).count(), 0);
-      await page.getByRole("button", { name: "Back to now" }).click();
+      await page.getByRole("button", { name: "Back to latest" }).click();
       await row("late").waitFor();
     });
 
@@ -262,9 +262,9 @@ for (const setting of settings()) {
       await changes.first().locator(".added", { hasText: "changed" }).waitFor();
       await page.getByRole("button", { name: "Pause" }).click();
       cluster.ctl("del", "/live/new");
-      await page.getByText("Paused; 1 more").waitFor();
+      await page.getByText("Paused; 1 new change").waitFor();
       assert.equal(await changes.count(), 2);
-      await page.getByRole("button", { name: "Go on" }).click();
+      await page.getByRole("button", { name: "Resume" }).click();
       await changes.filter({ hasText: "deleted" }).waitFor();
       await page.getByLabel("Filter").fill("KNOWN");
       await changes.nth(1).waitFor({ state: "detached" });
@@ -295,16 +295,16 @@ for (const setting of settings()) {
         await open("#leases");
         const jobs = page.locator(".cards .card", { hasText: "jobs" });
         // A login takes its time: passwords are hashed slowly on purpose.
-        await jobs.locator("li", { hasText: "waits" }).waitFor({ timeout: 30_000 });
-        assert.match(await jobs.innerText(), /holds lease \w+ \(\d+ s left\)/);
+        await jobs.locator("li", { hasText: "waiting" }).waitFor({ timeout: 30_000 });
+        assert.match(await jobs.innerText(), /holder lease \w+ \(\d+ s left\)/);
         await page.locator(".cards .card", { hasText: "office" }).getByText("node-a").waitFor({ timeout: 30_000 });
         await open(at("/leased"));
         await page.locator(".facts", { hasText: / of 600 s left/ }).waitFor();
         await page.locator(".facts").getByRole("link", { name: lease }).click();
         const own = page.locator("tr.marked", { hasText: "/leased" });
-        await own.getByRole("button", { name: "End" }).click();
-        await page.getByRole("dialog").getByText("1 keys are deleted").waitFor();
-        await page.getByRole("button", { name: "End the lease" }).click();
+        await own.getByRole("button", { name: "Revoke" }).click();
+        await page.getByRole("dialog").getByText("deletes its 1 key(s)").waitFor();
+        await page.getByRole("button", { name: "Revoke the lease" }).click();
         await own.waitFor({ state: "detached" });
         assert.equal(cluster.ctl("get", "/leased"), "");
       } finally {
@@ -319,27 +319,27 @@ for (const setting of settings()) {
       cluster.ctl("user", "add", "ann:x");
       cluster.ctl("user", "grant-role", "ann", "reader");
       await open("#access");
-      await page.getByText(setting.hasUsers ? "Authentication is on" : "Authentication is off").waitFor();
-      await page.getByText("all keys that begin with /app/").first().waitFor();
+      await page.getByText(setting.hasUsers ? "Authentication is enabled" : "Authentication is disabled").waitFor();
+      await page.getByText("all keys with the prefix /app/").first().waitFor();
       if (!setting.hasUsers) return;
       await page.getByLabel("User").selectOption("ann");
       const may = async (key: string, words: string) => {
         await page.getByLabel("Key to check").fill(key);
         assert.match(await page.locator(".card [role=status]").innerText(), new RegExp(words));
       };
-      await may("/app/a", "may only read it");
-      await may("/app/top", "may read and write it");
-      await may("/other", "may do nothing to it");
+      await may("/app/a", "can only read this key");
+      await may("/app/top", "can read and write this key");
+      await may("/other", "has no access to this key");
       // Who may not see everything begins where something can be seen.
       const flags = cluster.flags.map((flag) => flag.replace("root:secret", "ann:x"));
       const other = await openPage(await startConsole({ ...cluster, flags }));
       await other.page.locator(".row.bad", { hasText: "permission denied" }).waitFor();
-      await other.page.getByLabel("Begin of all keys shown").fill("/app/");
+      await other.page.getByLabel("Key prefix to show").fill("/app/");
       await other.page.keyboard.press("Enter");
       await other.page.getByRole("treeitem", { name: "top" }).waitFor();
       await other.page.keyboard.press("Escape");
       await other.page.getByRole("link", { name: "Access" }).click();
-      await other.page.getByText("You see yourself only").waitFor();
+      await other.page.getByText("Only your own user is shown").waitFor();
       other.check();
     });
 
@@ -358,7 +358,7 @@ for (const setting of settings()) {
       // An image ends with a sector, and its digest behind it.
       assert.equal(readFileSync(file).length % 512, 32);
       await page.getByRole("button", { name: "one…" }).click();
-      await page.getByRole("dialog").getByText("answers nobody while").waitFor();
+      await page.getByRole("dialog").getByText("blocks all requests while").waitFor();
       await page.getByRole("button", { name: "Defragment", exact: true }).click();
       await page.locator("dialog").waitFor({ state: "detached" });
       put("/compacted", "1");
@@ -374,7 +374,7 @@ for (const setting of settings()) {
       await page.getByRole("button", { name: "Compact", exact: true }).click();
       await page.locator("dialog").waitFor({ state: "detached" });
       await open(at("/compacted"));
-      await page.getByText(`What was before revision ${last} is compacted.`).waitFor();
+      await page.getByText(`The history before revision ${last} has been compacted.`).waitFor();
       assert.equal(await page.locator(".versions tr").count(), 2);
     });
 
@@ -396,7 +396,7 @@ for (const setting of settings()) {
         await page.getByRole("button", { name: "Import…" }).click();
         await page.getByLabel("File").setInputFiles(file);
         await page.getByRole("button", { name: "Preview" }).click();
-        await page.getByText("1 new, 1 changed, 0 as they are; in one transaction.").waitFor();
+        await page.getByText("1 new, 1 changed, 0 unchanged; will be written in one transaction.").waitFor();
         await page.locator("dialog details", { hasText: "/files/text" }).locator("summary").click();
         await page.locator("dialog .removed", { hasText: "other" }).waitFor();
         await page.getByRole("button", { name: "Write 2 keys" }).click();
@@ -453,13 +453,13 @@ for (const setting of settings().filter(({ isTls }) => !isTls)) {
   test(`three members of ${setting.name} are shown, and another one leads when it is told to`, async () => {
     const cluster = await startCluster({ ...setting, members: 3 });
     const { page, check } = await openPage(`${await startConsole(cluster)}#cluster`);
-    await page.getByText("All 3 members answer").waitFor();
+    await page.getByText("All 3 members are reachable").waitFor();
     const rows = page.locator("table tr");
     const leaders = rows.filter({ hasText: "leader" });
     const heir = rows.filter({ has: page.getByRole("button", { name: "Make leader" }) }).first();
     const name = await heir.locator("b").innerText();
     await heir.getByRole("button", { name: "Make leader" }).click();
-    await page.getByRole("button", { name: "Hand over" }).click();
+    await page.getByRole("button", { name: "Transfer leadership" }).click();
     await leaders
       .filter({ hasText: name })
       .filter({ has: page.locator(".badge.good") })
@@ -501,7 +501,7 @@ describe("who may ask", () => {
     const { page, check } = await openPage(address);
     await page.getByRole("treeitem").first().waitFor();
     check();
-    await assert.rejects(startConsole(cluster, "--listen=0.0.0.0:0"), /needs --listen-cert and --listen-key/);
+    await assert.rejects(startConsole(cluster, "--listen=0.0.0.0:0"), /requires --listen-cert and --listen-key/);
   });
 
   test("a page and its parts forbid all but themselves", async () => {
