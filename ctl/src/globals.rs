@@ -66,7 +66,7 @@ pub(crate) struct GlobalFlags {
     /// client key file
     #[arg(long, global = true)]
     key: Option<String>,
-    /// CA bundle to verify servers with
+    /// CA bundle for verifying server certificates
     #[arg(long, global = true)]
     cacert: Option<String>,
     /// JWT token used for authentication

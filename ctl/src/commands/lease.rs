@@ -177,7 +177,9 @@ impl Stream {
     async fn answer(&mut self) -> Result<pb::LeaseKeepAliveResponse, ClientError> {
         match self.responses.message().await {
             Ok(Some(response)) => Ok(response),
-            Ok(None) => Err(tonic::Status::unavailable("the stream is over").into()),
+            Ok(None) => {
+                Err(tonic::Status::unavailable("the server closed the keep-alive stream").into())
+            }
             Err(status) => Err(status.into()),
         }
     }

@@ -96,11 +96,11 @@ pub(crate) enum Command {
     Completion(completion::Completion),
     /// Show the global command-line flags
     Options(options::Options),
-    /// Shows keys as a tree of folders
+    /// Shows keys as a directory tree
     Tree(tree::Tree),
-    /// Shows which clients cost the members the most
+    /// Shows the clients that use the most CPU time on each member
     Top(top::Top),
-    /// Opens a page about the keys and the cluster for a browser on this machine
+    /// Serves a web console for browsing keys and managing the cluster
     Ui(ui::Ui),
     /// Prints the version of etcdctl
     Version,

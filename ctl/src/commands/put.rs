@@ -15,7 +15,8 @@ use crate::output::Answer;
 /// Flags of `put`, here and in transactions.
 #[derive(Debug, Args)]
 pub(crate) struct Put {
-    /// <key> [value]; a value that is not given is read from stdin, one that begins with - needs a -- before it
+    /// <key> [value]; reads the value from stdin if it is omitted. Put -- before a value that
+    /// starts with -
     args: Vec<OsString>,
     /// lease ID (in hexadecimal) to attach to the key
     #[arg(long, default_value = "0")]

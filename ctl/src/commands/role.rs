@@ -61,10 +61,10 @@ enum RoleCommand {
 /// Which keys a permission is for.
 #[derive(Clone, Copy, Debug, Args)]
 struct Keys {
-    /// Use prefix
+    /// Match all keys that have the given key as a prefix
     #[arg(long)]
     prefix: bool,
-    /// Use keys that are greater than or equal to the given key using byte compare
+    /// Match all keys that are greater than or equal to the given key in byte order
     #[arg(long)]
     from_key: bool,
 }

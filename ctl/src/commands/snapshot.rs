@@ -50,13 +50,13 @@ enum SnapshotCommand {
         /// <filename>
         args: Vec<OsString>,
     },
-    /// Restores an etcd member snapshot to an etcd directory, with quorateutl
+    /// Restores an etcd member snapshot to an etcd directory (runs quorateutl)
     #[command(disable_help_flag = true)]
     Restore {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true, hide = true)]
         args: Vec<OsString>,
     },
-    /// Gets backend snapshot status of a given file, with quorateutl
+    /// Gets backend snapshot status of a given file (runs quorateutl)
     #[command(disable_help_flag = true)]
     Status {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true, hide = true)]
@@ -112,7 +112,7 @@ fn become_tool(command: &str, args: &[OsString]) -> Failure {
         }
     }
     let message = format!(
-        "snapshot {command} is done by {TOOL}, which is neither beside {} nor on the PATH",
+        "snapshot {command} requires {TOOL}; install it in the same directory as {} or on the PATH",
         NAME
     );
     Failure::new(Exit::General, message)

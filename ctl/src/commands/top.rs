@@ -15,7 +15,7 @@ use crate::output::{Format, write};
 const COLUMNS: &[&str] = &[
     "MEMBER",
     "CLIENT",
-    "PROCESSOR",
+    "CPU",
     "REQUESTS/S",
     "RECEIVED/S",
     "SENT/S",
@@ -75,7 +75,7 @@ fn rows(told: &[Told]) -> Vec<Vec<String>> {
         vec![
             member.to_owned(),
             client.name().escape_debug().to_string(),
-            format!("{:.1} %", client.processor * 100.0),
+            format!("{:.1}%", client.processor * 100.0),
             format!("{:.1}", client.requests),
             size(client.received_bytes as u64),
             size(client.sent_bytes as u64),

@@ -17,13 +17,13 @@ use crate::globals::{Context, Patience, go_int};
 pub(crate) struct Tree {
     /// [prefix]
     args: Vec<OsString>,
-    /// What separates folders in keys
+    /// Separator that splits keys into folders
     #[arg(long, default_value = "/")]
     separator: OsString,
-    /// Levels that are opened; 0 opens all
+    /// Number of levels to expand; 0 means no limit
     #[arg(long, default_value = "3", value_parser = go_int)]
     depth: i64,
-    /// Entries that are shown of each folder; 0 shows all
+    /// Maximum number of entries to show per folder; 0 means no limit
     #[arg(long, default_value = "20", value_parser = go_int)]
     limit: i64,
     /// Specify the kv revision

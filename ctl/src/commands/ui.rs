@@ -14,22 +14,22 @@ use crate::globals::{Context, Patience};
 /// Flags of `ui`.
 #[derive(Debug, Args)]
 pub(crate) struct Ui {
-    /// Address to listen on; port 0 takes a free one
+    /// IP address and port to listen on; port 0 picks a free port
     #[arg(long, default_value = "127.0.0.1:0")]
     listen: String,
-    /// Certificate of the page, needed where others than this machine can reach it
+    /// TLS certificate file for the console; required unless --listen is a loopback address
     #[arg(long, default_value = "")]
     listen_cert: String,
-    /// Key of that certificate
+    /// TLS key file for --listen-cert
     #[arg(long, default_value = "")]
     listen_key: String,
-    /// Names by which browsers may reach the page, beside its address
+    /// Host names that browsers may use to reach the console, in addition to its IP address
     #[arg(long, value_delimiter = ',')]
     listen_name: Vec<String>,
-    /// Refuse everything that changes keys or members
+    /// Reject all changes to keys, leases and the cluster
     #[arg(long)]
     read_only: bool,
-    /// What separates folders in keys
+    /// Separator that splits keys into folders
     #[arg(long, default_value = "/")]
     separator: String,
 }
@@ -42,7 +42,7 @@ impl Ui {
         }
         let address: SocketAddr = self.listen.parse().map_err(|_| {
             Failure::arguments(format!(
-                "--listen needs an address and a port, not {:?}",
+                "--listen must be an IP address and a port, such as 127.0.0.1:8080, not {:?}",
                 self.listen
             ))
         })?;
@@ -82,7 +82,8 @@ impl Ui {
         let place = format!("{scheme}://{address}/{}/", console.token());
         crate::output::write(format!("{place}\n").as_bytes())?;
         crate::failure::complain(
-            "Open this address in a browser; whoever knows it can use the console. Ctrl-C ends it.",
+            "Open this URL in a browser. Anyone who has the URL can use the console. Press Ctrl-C \
+             to stop.",
         );
         tokio::select! {
             () = console.serve(listener, access.tls) => {}
@@ -97,7 +98,8 @@ impl Ui {
             if address.is_loopback() {
                 return Ok(None);
             }
-            let words = "an address that is not loopback needs --listen-cert and --listen-key";
+            let words =
+                "listening on a non-loopback address requires --listen-cert and --listen-key";
             return Err(Failure::arguments(words));
         }
         let info = TlsInfo {

@@ -46,7 +46,7 @@ enum UserCommand {
     Passwd {
         /// <user name>
         args: Vec<OsString>,
-        /// If true, read password from stdin without interactive terminal
+        /// Prompt for the password; with --interactive=false, read it from stdin
         #[arg(long, action = clap::ArgAction::Set, num_args = 0..=1, require_equals = true,
               default_value = "true", default_missing_value = "true", value_parser = parse_bool)]
         interactive: bool,
@@ -67,7 +67,7 @@ enum UserCommand {
 struct Add {
     /// <user name or user:password>
     args: Vec<OsString>,
-    /// Read password from stdin without interactive terminal
+    /// Prompt for the password; with --interactive=false, read it from stdin
     #[arg(long, action = clap::ArgAction::Set, num_args = 0..=1, require_equals = true,
           default_value = "true", default_missing_value = "true", value_parser = parse_bool)]
     interactive: bool,

@@ -94,26 +94,26 @@ fn a_plan_is_printed_and_carried_by_json_too() {
         1 member(s), cluster version unknown, auth on
           m1 (ac7c97ef0ec193b0, leader, HERE): etcd 3.7.4, 16 kB
 
-        Good to know:
-          m1: does not show its flags
-            remedy: start quorate as its etcd is started, with the same flags, variables and files
-          with 1 voting member(s), clients wait while one restarts
-            remedy: add members before the move (member add --learner, member promote), or take the pause of seconds
+        Notes:
+          m1: its flags cannot be checked, because /debug/vars does not report its command line
+            remedy: start quorate with the same flags, environment variables and configuration files as etcd
+          with only 1 voting member(s), the cluster is unavailable while one restarts
+            remedy: add members before migrating (`quoratectl member add --learner`, then `member promote`), or accept a few seconds of downtime
 
-        To Quorate:
+        Migration steps:
           1. quoratectl --endpoints HERE snapshot save before-quorate.db
-          2. m1: stop etcd (systemctl stop, or SIGTERM) and have its service run
-               quorate, with the flags, variables and files that it has now
-             until it succeeds: quoratectl --endpoints HERE endpoint health
+          2. m1: stop etcd (systemctl stop, or SIGTERM), then restart its service with this command:
+               quorate (with the member's current flags, environment and configuration files)
+             repeat until it succeeds: quoratectl --endpoints HERE endpoint health
           3. quoratectl --endpoints HERE endpoint hashkv
 
-        Back, as long as one member runs etcd: start etcd again in the place of the others.
+        Rollback while at least one member still runs etcd: restart the migrated members with etcd.
 
-        Back from Quorate alone:
+        Rollback after all members run Quorate:
           1. quoratectl --endpoints HERE snapshot save before-etcd.db
-          2. m1: stop it (systemctl stop, or SIGTERM) and have its service run
-               etcd, with the flags, variables and files that it has now
-             until it succeeds: quoratectl --endpoints HERE endpoint health
+          2. m1: stop the member (systemctl stop, or SIGTERM), then restart its service with this command:
+               etcd (with the member's current flags, environment and configuration files)
+             repeat until it succeeds: quoratectl --endpoints HERE endpoint health
           3. quoratectl --endpoints HERE endpoint hashkv
         exit 0
     "#]].assert_eq(&text.replace(&address, "HERE"));
@@ -130,14 +130,14 @@ fn the_clients_that_cost_the_most_are_shown_first() {
     check(
         "top",
         expect![[r#"
-        ┌────────┬────────────────────────┬───────────┬────────────┬────────────┬────────┐
-        │ MEMBER │         CLIENT         │ PROCESSOR │ REQUESTS/S │ RECEIVED/S │ SENT/S │
-        ├────────┼────────────────────────┼───────────┼────────────┼────────────┼────────┤
-        │     m1 │ 10.0.0.7 (\u{1b}[2J\") │    25.0 % │     5000.0 │        0 B │    0 B │
-        │     m1 │              user root │     1.0 % │        0.0 │        0 B │ 1.5 MB │
-        └────────┴────────────────────────┴───────────┴────────────┴────────────┴────────┘
-        exit 0
-    "#]],
+            ┌────────┬────────────────────────┬───────┬────────────┬────────────┬────────┐
+            │ MEMBER │         CLIENT         │  CPU  │ REQUESTS/S │ RECEIVED/S │ SENT/S │
+            ├────────┼────────────────────────┼───────┼────────────┼────────────┼────────┤
+            │     m1 │ 10.0.0.7 (\u{1b}[2J\") │ 25.0% │     5000.0 │        0 B │    0 B │
+            │     m1 │              user root │  1.0% │        0.0 │        0 B │ 1.5 MB │
+            └────────┴────────────────────────┴───────┴────────────┴────────────┴────────┘
+            exit 0
+        "#]],
     );
     check(
         "top -w json",

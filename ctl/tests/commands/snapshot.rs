@@ -61,6 +61,7 @@ fn a_snapshot_is_restored_by_the_tool_beside_the_binary_or_on_the_path() {
 fn who_lacks_the_tool_for_files_is_told_which_one_it_is() {
     let folder = installed();
     let (output, errors, code) = run(folder.path(), folder.path(), "snapshot restore b.db");
-    let expected = "Error: snapshot restore is done by quorateutl, which is neither beside quoratectl nor on the PATH\n";
+    let expected = "Error: snapshot restore requires quorateutl; install it in the same directory as \
+                    quoratectl or on the PATH\n";
     assert_eq!((&output[..], &errors[..], code), ("", expected, Some(1)));
 }

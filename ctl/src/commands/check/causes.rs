@@ -68,14 +68,16 @@ fn cause(what: impl Into<String>, remedy: impl Into<String>) -> Cause {
 /// Why a member does not answer, as far as its address tells.
 pub(super) fn of_silence(error: &str, id: u64) -> Cause {
     let remedy = if error.to_lowercase().contains("certificate") {
-        "compare the certificates of both sides: who made them, for which names, until when (openssl x509 -noout -text)"
+        "check the issuer, host names and expiry date of the client and server certificates \
+         (`openssl x509 -noout -text -in FILE`)"
             .to_owned()
     } else {
         format!(
-            "start it, or read the end of its log; if it is lost for good: member remove {id:x}, then member add"
+            "check the member's log and start it if it is down; if it is permanently lost, run \
+             `quoratectl member remove {id:x}`, then `quoratectl member add`"
         )
     };
-    cause(format!("does not answer: {error}"), remedy).grave()
+    cause(format!("unreachable: {error}"), remedy).grave()
 }
 
 /// All that is wrong with a member, the worst first. `committed` is how far the cluster is, `now` in seconds since 1970.
@@ -84,18 +86,19 @@ pub(super) fn of_member(answers: &Answers, committed: u64, now: i64) -> Vec<Caus
     let mut causes = Vec::new();
     if status.leader == 0 {
         let no_leader = cause(
-            "knows no leader: no write and no linearizable read is answered",
-            "bring back members until more than half of them run and reach each other; if they are lost for good: \
-             quorateutl recover",
+            "no leader: this member cannot serve writes or linearizable reads",
+            "restart members or repair the network until a majority of the voters can reach each \
+             other; if the quorum is permanently lost, run `quorateutl recover`",
         );
         causes.push(no_leader.grave());
     }
     for error in &status.errors {
         if error.contains("CORRUPT") {
             let corrupt = cause(
-                format!("alarm CORRUPT: {}", error.trim()),
-                "compare endpoint hashkv --cluster; replace the member that differs (member remove, member add with an \
-                 empty directory), then alarm disarm",
+                format!("data corruption (alarm CORRUPT): {}", error.trim()),
+                "run `quoratectl endpoint hashkv --cluster` to find the member whose hash \
+                 differs; replace it (`member remove`, then `member add` with an empty data \
+                 directory), then run `quoratectl alarm disarm`",
             );
             causes.push(corrupt.grave());
         }
@@ -109,8 +112,10 @@ pub(super) fn of_member(answers: &Answers, committed: u64, now: i64) -> Vec<Caus
     let behind = committed.saturating_sub(status.raft_applied_index);
     if behind > LAG_MAX {
         causes.push(cause(
-            format!("is {behind} entries behind"),
-            "it catches up by itself unless this grows; then look at its disk, its processor and its network",
+            format!(
+                "replication lag: {behind} committed entries are not yet applied on this member"
+            ),
+            "wait for the member to catch up; if the lag grows, check its disk, CPU and network",
         ));
     }
     causes.extend(files(&page));
@@ -119,38 +124,42 @@ pub(super) fn of_member(answers: &Answers, committed: u64, now: i64) -> Vec<Caus
 }
 
 fn quota(status: &pb::StatusResponse) -> Option<Cause> {
-    let remedy = "delete what is not needed, then compaction REVISION and defrag, then alarm disarm; or raise \
-                  --quota-backend-bytes";
+    let remedy = "delete unneeded keys and run `quoratectl compaction REVISION` and \
+                  `quoratectl defrag`, or raise --quota-backend-bytes; then clear any alarm with \
+                  `quoratectl alarm disarm`";
     let is_full = status.errors.iter().any(|error| error.contains("NOSPACE"));
     if is_full {
-        let what = "alarm NOSPACE: the quota is used up, and writes are refused";
+        let what = "storage quota exceeded (alarm NOSPACE): writes are rejected";
         return Some(cause(what, remedy).grave());
     }
     let share = status.db_size as f64 / status.db_size_quota as f64;
     (status.db_size_quota > 0 && share >= FULL).then(|| {
         let percent = (share * 100.0) as u64;
         cause(
-            format!("uses {percent} % of its quota; at 100 % writes are refused"),
+            format!("storage quota almost full: {percent}% used; writes are rejected at 100%"),
             remedy,
         )
     })
 }
 
 fn disk(page: &Page<'_>) -> Option<Cause> {
-    let remedy = "see what else uses the disk (iostat -x 1) and whether it fails (dmesg); move the data to a disk that \
-                  syncs within 10 ms, or leadership elsewhere: move-leader";
+    let remedy = "check for competing I/O (`iostat -x 1`) and disk errors (`dmesg`); move the \
+                  data to a disk with fsync latency below 10 ms, or transfer leadership with \
+                  `quoratectl move-leader`";
     let in_flight = page.value("quorate_wal_sync_in_flight_seconds", "");
     let longest = page.value("quorate_wal_sync_longest_seconds", "");
     if in_flight.is_some_and(|seconds| seconds >= 1.0) {
         let seconds = in_flight.unwrap_or_default() as u64;
-        let what =
-            format!("slow disk: sync in flight for {seconds} s, and every write waits for it");
+        let what = format!(
+            "slow disk: a WAL fsync has been running for {seconds} s and is blocking this \
+                 member from writing"
+        );
         return Some(cause(what, remedy));
     }
     if let Some(longest) = longest {
         let what = || {
             let milliseconds = (longest * 1e3) as u64;
-            format!("slow disk: a sync took {milliseconds} ms in the last minute")
+            format!("slow disk: the slowest WAL fsync in the last minute took {milliseconds} ms")
         };
         return (longest >= SYNC_SECONDS_MAX).then(|| cause(what(), remedy));
     }
@@ -159,7 +168,7 @@ fn disk(page: &Page<'_>) -> Option<Cause> {
     (count >= SYNCS_MIN && mean >= MEAN_SYNC_SECONDS_MAX).then(|| {
         let milliseconds = (mean * 1e3) as u64;
         cause(
-            format!("slow disk: a sync takes {milliseconds} ms on average"),
+            format!("slow disk: WAL fsync takes {milliseconds} ms on average"),
             remedy,
         )
     })
@@ -172,8 +181,12 @@ fn processor(page: &Page<'_>) -> Option<Cause> {
     (worst >= WAITING_MAX).then(|| {
         let percent = (worst * 100.0) as u64;
         cause(
-            format!("starved processor: it has to wait for {percent} % of the time in which it has work"),
-            "other programs, or a limit of its container, take the processor: give the member more, or move them away",
+            format!(
+                "CPU starvation: the Raft or WAL thread spent {percent}% of its runnable time \
+                 waiting for a CPU in the last minute"
+            ),
+            "raise the container's CPU limit, add CPUs, or move competing processes to another \
+             machine",
         )
     })
 }
@@ -187,21 +200,19 @@ fn client(page: &Page<'_>) -> Option<Cause> {
     (is_greedy && !others.is_empty()).then(|| {
         cause(
             format!(
-                "one client takes {} % of what all cost: {}, {} requests a second",
+                "noisy client: {}% of the CPU time spent on clients goes to {}, at {} requests/s",
                 (share * 100.0) as u64,
                 first.name(),
                 first.requests as u64
             ),
-            "find out what it does, and have it ask less often or for less at once; top shows it beside the others",
+            "reduce the rate or size of that client's requests; `quoratectl top` compares it with \
+             the other clients",
         )
     })
 }
 
 fn certificates(page: &Page<'_>, now: i64) -> Vec<Cause> {
-    let sides = [
-        ("clients", r#"side="client""#),
-        ("members", r#"side="peer""#),
-    ];
+    let sides = [("client", r#"side="client""#), ("peer", r#"side="peer""#)];
     let due = sides.into_iter().filter_map(|(side, label)| {
         let validity = Validity {
             begins: page.value("quorate_certificate_begin_timestamp_seconds", label)? as i64,
@@ -209,15 +220,23 @@ fn certificates(page: &Page<'_>, now: i64) -> Vec<Cause> {
         };
         validity.is_renewal_due(now).then(|| {
             let what = match validity.ends - now {
-                left if left < 0 => format!("its certificate for {side} has expired"),
-                left if left < 2 * 24 * 3600 => {
-                    format!("its certificate for {side} expires in {} hours", left / 3600)
+                left if left < 0 => {
+                    format!("the TLS certificate for {side} connections has expired")
                 }
-                left => format!("its certificate for {side} expires in {} days", left / (24 * 3600)),
+                left if left < 2 * 24 * 3600 => {
+                    format!(
+                        "the TLS certificate for {side} connections expires in {} hours",
+                        left / 3600
+                    )
+                }
+                left => format!(
+                    "the TLS certificate for {side} connections expires in {} days",
+                    left / (24 * 3600)
+                ),
             };
             cause(
                 what,
-                "put the new certificate and its key in the place of the old files; no restart is needed",
+                "replace the certificate and key files; the member reloads them without a restart",
             )
         })
     });
@@ -231,8 +250,12 @@ fn files(page: &Page<'_>) -> Option<Cause> {
     );
     (open >= limit * FULL).then(|| {
         cause(
-            format!("has {open} of {limit} files and connections open; at the limit it accepts no clients"),
-            "raise the limit (ulimit -n, LimitNOFILE=), or find the client that opens so many connections",
+            format!(
+                "file descriptors almost exhausted: {open} of {limit} in use; at the limit the \
+                 member cannot accept clients"
+            ),
+            "raise the limit (`ulimit -n`, or LimitNOFILE= in systemd), or find the client that \
+             opens too many connections",
         )
     })
 }
@@ -241,8 +264,12 @@ fn backup(page: &Page<'_>) -> Option<Cause> {
     let behind = page.value("quorate_backup_behind_seconds", "")?;
     (behind >= BACKUP_SECONDS_MAX).then(|| {
         cause(
-            format!("its backup is {} s behind", behind as u64),
-            "read in its log why (\"cannot write the backup\"): the place of --backup-dir may be full, slow or away",
+            format!(
+                "backup lag: the last {} s of writes are not backed up",
+                behind as u64
+            ),
+            "search the member's log for \"cannot write to the backup target\"; the --backup-dir \
+             target may be full, slow or unreachable",
         )
     })
 }
@@ -286,20 +313,22 @@ mod tests {
         for (page, expected) in [
             (
                 "quorate_wal_sync_in_flight_seconds 7.5\nquorate_wal_sync_longest_seconds 7.5",
-                "slow disk: sync in flight for 7 s, and every write waits for it",
+                "slow disk: a WAL fsync has been running for 7 s and is blocking this member from \
+                 writing",
             ),
             (
                 "quorate_wal_sync_in_flight_seconds 0\nquorate_wal_sync_longest_seconds 0.9",
-                "slow disk: a sync took 900 ms in the last minute",
+                "slow disk: the slowest WAL fsync in the last minute took 900 ms",
             ),
             (
                 "etcd_disk_wal_fsync_duration_seconds_sum 20\netcd_disk_wal_fsync_duration_seconds_count 200",
-                "slow disk: a sync takes 100 ms on average",
+                "slow disk: WAL fsync takes 100 ms on average",
             ),
             (
                 "quorate_processor_waiting_ratio{thread=\"consensus\"} 0.1\n\
                  quorate_processor_waiting_ratio{thread=\"log\"} 0.93",
-                "starved processor: it has to wait for 93 % of the time in which it has work",
+                "CPU starvation: the Raft or WAL thread spent 93% of its runnable time waiting \
+                 for a CPU in the last minute",
             ),
         ] {
             assert_eq!(found(&answers(page)), expected);
@@ -318,7 +347,8 @@ mod tests {
         };
         assert_eq!(
             found(&answers(&page(0.9, 0.1))),
-            "one client takes 90 % of what all cost: 10.0.0.7 (a/1), 41000 requests a second"
+            "noisy client: 90% of the CPU time spent on clients goes to 10.0.0.7 (a/1), at 41000 \
+             requests/s"
         );
         assert_eq!(found(&answers(&page(0.9, 0.5))), "", "others get theirs");
         assert_eq!(
@@ -338,7 +368,10 @@ mod tests {
             )))
         };
         assert_eq!(behind(3.2), "");
-        assert_eq!(behind(90.5), "its backup is 90 s behind");
+        assert_eq!(
+            behind(90.5),
+            "backup lag: the last 90 s of writes are not backed up"
+        );
     }
 
     #[test]
@@ -353,7 +386,8 @@ mod tests {
         let soon = page("client", 365) + &page("peer", 359);
         assert_eq!(
             found(&answers(&soon)),
-            "its certificate for clients expires in 5 days; its certificate for members has expired"
+            "the TLS certificate for client connections expires in 5 days; \
+             the TLS certificate for peer connections has expired"
         );
         assert_eq!(found(&answers(&page("client", 720))), "");
     }
@@ -366,8 +400,9 @@ mod tests {
         answers.status.errors = vec!["memberID:7 alarm:CORRUPT ".to_owned()];
         assert_eq!(
             found(&answers),
-            "knows no leader: no write and no linearizable read is answered; alarm CORRUPT: memberID:7 alarm:CORRUPT; \
-             uses 85 % of its quota; at 100 % writes are refused"
+            "no leader: this member cannot serve writes or linearizable reads; \
+             data corruption (alarm CORRUPT): memberID:7 alarm:CORRUPT; \
+             storage quota almost full: 85% used; writes are rejected at 100%"
         );
         answers.status.errors = vec!["memberID:7 alarm:NOSPACE ".to_owned()];
         assert!(found(&answers).contains("alarm NOSPACE"));

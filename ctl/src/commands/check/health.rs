@@ -73,11 +73,11 @@ pub(in crate::commands) async fn members(client: &Client) -> Result<Vec<Member>,
     let list = client.member_list(false).await.map_err(|error| {
         let error = describe(&error);
         let hint = if error.ends_with("user name is empty") {
-            " (users have to log in: --user root)"
+            " (authentication is enabled: pass --user root)"
         } else {
             ""
         };
-        let words = format!("no endpoint tells the members of the cluster: {error}{hint}");
+        let words = format!("cannot get the member list from any endpoint: {error}{hint}");
         Failure::new(Exit::General, words)
     })?;
     let named = client.endpoints().iter().map(async |endpoint| {
@@ -110,7 +110,7 @@ fn client_of(client: &Client, member: &pb::Member) -> Result<Client, String> {
         .filter_map(|url| url.parse().ok())
         .collect();
     if urls.is_empty() {
-        return Err("it has not started yet".to_owned());
+        return Err("the member has not started yet".to_owned());
     }
     let client = client.with_endpoints(urls);
     client.map_err(|error| describe(&error))

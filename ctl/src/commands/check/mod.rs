@@ -46,12 +46,13 @@ pub(crate) struct Check {
 
 #[derive(Debug, Subcommand)]
 enum CheckCommand {
-    /// Tell what is wrong with each member of the cluster, and what to do about it
+    /// Diagnose each member of the cluster and suggest a remedy for every problem found
     Health {
         #[arg(hide = true)]
         args: Vec<OsString>,
     },
-    /// Tell what keeps a running etcd cluster from moving to Quorate, and print the plan there and back
+    /// Check whether a running etcd cluster can migrate to Quorate, and print the migration and
+    /// rollback steps
     Migration {
         #[arg(hide = true)]
         args: Vec<OsString>,
@@ -76,7 +77,8 @@ enum CheckCommand {
 
 #[derive(Debug, Args)]
 struct Flags {
-    /// The workload, which says how many clients write how much: s(small), m(medium), l(large), xl(xLarge)
+    /// Workload size, which sets the number of clients and writes: s(small), m(medium), l(large),
+    /// xl(xLarge)
     #[arg(long, default_value = "s")]
     load: String,
     /// Compact storage with last revision after test is finished

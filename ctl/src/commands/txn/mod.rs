@@ -25,8 +25,9 @@ use crate::output::Answer;
 
 /// What stands below the flags in the help.
 const FORMS: &str = "\
-The transaction comes from stdin: conditions, requests for when all of them hold, and requests for when not, each
-block followed by an empty line; or between words, where empty lines mean nothing:
+The transaction is read from stdin as three blocks, each followed by an empty line: the comparisons,
+the requests to run if all comparisons succeed, and the requests to run otherwise.
+Alternatively, mark the blocks with keywords; empty lines are then ignored:
 
   if
   key \"foo\" = \"bar\"

@@ -1,6 +1,6 @@
 //! etcd's flags on a command line: which of them Quorate refuses or ignores, and which must not be given again.
 
-/// Flags that Quorate accepts without effect, as `docs/compatibility.md` has them.
+/// Flags that Quorate accepts without effect, as `docs/reference/compatibility.md` has them.
 const WITHOUT_EFFECT: [&str; 16] = [
     "snapshot-count",
     "max-snapshots",
@@ -127,7 +127,7 @@ mod tests {
 
     #[test]
     fn flags_without_effect_are_those_of_the_manual() {
-        let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/compatibility.md");
+        let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/compatibility.md");
         let page = std::fs::read_to_string(page).expect("the page is there");
         let (_, table) = page.split_once("<!-- flags -->").expect("a table");
         let (table, _) = table.split_once("<!-- end -->").expect("its end");

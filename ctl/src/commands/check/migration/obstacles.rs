@@ -69,8 +69,14 @@ fn of_member(member: &Seen, notes: &mut Notes) {
         return;
     }
     if member.is_learner() {
-        let remedy = "nothing, if it is to stay one; member promote or member remove otherwise";
-        notes.add(member, false, "is a learner and moves first", remedy);
+        let remedy = "none needed if it should stay a learner; otherwise run \
+                      `quoratectl member promote` or `member remove`";
+        notes.add(
+            member,
+            false,
+            "is a learner, so the plan migrates it first",
+            remedy,
+        );
     }
     let version = &facts.status.version;
     match facts.version() {
@@ -79,7 +85,8 @@ fn of_member(member: &Seen, notes: &mut Notes) {
             member,
             true,
             format!("etcd {version} is too new"),
-            "downgrade the cluster to 3.7: downgrade enable 3.7, then start etcd 3.7 in the place of each member",
+            "downgrade the cluster to 3.7: run `etcdctl downgrade enable 3.7`, then restart each \
+             member with etcd 3.7",
         ),
         Some((3, 4)) => notes.add(
             member,
@@ -91,7 +98,7 @@ fn of_member(member: &Seen, notes: &mut Notes) {
             member,
             true,
             format!("etcd {version} is too old"),
-            "upgrade to etcd 3.5 first, one minor version after the other",
+            "upgrade to etcd 3.5 first, one minor version at a time",
         ),
     }
     if facts.status.db_size_in_use > DATA_BYTES_MAX {
@@ -99,26 +106,30 @@ fn of_member(member: &Seen, notes: &mut Notes) {
             member,
             true,
             format!(
-                "has {} of data, which Quorate keeps in memory",
+                "has {} of data, which is too much for Quorate to keep in memory",
                 size(facts.status.db_size_in_use as u64)
             ),
-            "make it less than 8 GiB: delete what is not needed, then compaction REVISION",
+            "reduce the data to less than 8 GiB: delete unneeded keys, then run `quoratectl \
+             compaction REVISION`",
         );
     }
     let Some(arguments) = facts.command_line.as_deref().and_then(|line| line.get(1..)) else {
         return notes.add(
             member,
             false,
-            "does not show its flags",
-            "start quorate as its etcd is started, with the same flags, variables and files",
+            "its flags cannot be checked, because /debug/vars does not report its command line",
+            "start quorate with the same flags, environment variables and configuration files as \
+             etcd",
         );
     };
     for flag in flags::refused(arguments) {
         notes.add(
             member,
             true,
-            format!("runs with --{flag}: Quorate has no v2 API and no v2 proxy, nor has etcd 3.6"),
-            "move what uses it to the v3 API, and start etcd without the flag",
+            format!(
+                "runs with --{flag}, but Quorate, like etcd 3.6, has no v2 API and no v2 proxy"
+            ),
+            "move the v2 clients to the v3 API, then restart etcd without the flag",
         );
     }
     let listed = |names: Vec<&str>| {
@@ -127,22 +138,25 @@ fn of_member(member: &Seen, notes: &mut Notes) {
     };
     let (_, dropped) = flags::again(arguments);
     if !dropped.is_empty() {
-        let what = format!("{} must not be given again", listed(dropped));
+        let what = format!(
+            "{} must not be passed when the member restarts",
+            listed(dropped)
+        );
         notes.add(
             member,
             false,
             what,
-            "the commands below leave it out; so must the service",
+            "remove from the service configuration, as the commands below do",
         );
     }
     let idle = flags::without_effect(arguments);
     if !idle.is_empty() {
-        let what = format!("{}: accepted without effect", listed(idle));
+        let what = format!("Quorate accepts but ignores {}", listed(idle));
         notes.add(
             member,
             false,
             what,
-            "nothing; docs/compatibility.md says why",
+            "none needed; see docs/reference/compatibility.md",
         );
     }
 }
@@ -163,10 +177,10 @@ fn of_cluster(members: &[Seen], notes: &mut Notes) {
         notes.add_for_all(
             true,
             format!(
-                "members of etcd {}.{} and {}.{} are mixed",
+                "the cluster mixes etcd {}.{} and {}.{}",
                 lowest.0, lowest.1, highest.0, highest.1
             ),
-            "end the upgrade or downgrade that is under way: all members of one minor version",
+            "finish the upgrade or downgrade, so that all members run the same minor version",
         );
     }
     let target = known().find_map(|facts| {
@@ -181,8 +195,8 @@ fn of_cluster(members: &[Seen], notes: &mut Notes) {
     {
         notes.add_for_all(
             true,
-            format!("a downgrade to {target} is under way"),
-            "end it, or: downgrade cancel",
+            format!("a downgrade to {target} is in progress"),
+            "finish the downgrade, or run `quoratectl downgrade cancel`",
         );
     }
     let views: BTreeSet<_> = known().filter_map(|it| it.membership.as_ref()).collect();
@@ -190,15 +204,16 @@ fn of_cluster(members: &[Seen], notes: &mut Notes) {
         notes.add_for_all(
             true,
             "the members disagree about the membership",
-            "wait until a membership change has completed; otherwise compare member list --consistency s \
-             on each endpoint, and replace the member that differs",
+            "wait for any membership change to complete; otherwise compare `quoratectl member \
+             list --consistency s` on each endpoint, and replace the member that differs",
         );
     }
     let auth_revisions: BTreeSet<_> = known().filter_map(|it| it.auth_revision).collect();
     if auth_revisions.len() > 1 {
         notes.add_for_all(
             false,
-            "the members have different auth revisions, so with auth on they may reject different writes",
+            "the members have different auth revisions, so with auth enabled they may reject \
+             different writes",
             "replace the members whose etcd_debugging_auth_revision differs from the leader's",
         );
     }
@@ -206,8 +221,12 @@ fn of_cluster(members: &[Seen], notes: &mut Notes) {
     if voters < 3 {
         notes.add_for_all(
             false,
-            format!("with {voters} voting member(s), clients wait while one restarts"),
-            "add members before the move (member add --learner, member promote), or take the pause of seconds",
+            format!(
+                "with only {voters} voting member(s), the cluster is unavailable while one \
+                 restarts"
+            ),
+            "add members before migrating (`quoratectl member add --learner`, then `member \
+             promote`), or accept a few seconds of downtime",
         );
     }
 }

@@ -25,7 +25,7 @@ pub(super) fn predict(members: &[Seen]) -> Vec<String> {
         membership(members),
         "etcd's members bucket may list promoted learners as learners (3.5.1 to 3.5.19), removed \
          members, or old URLs. Quorate corrects it from the Raft configuration and logs each \
-         correction. Keep member/snap/*.snap: without them a start may be refused."
+         correction. Keep member/snap/*.snap: without them Quorate may refuse to start."
             .to_owned(),
         v2_keys(&old),
     ]

@@ -74,32 +74,32 @@ fn a_healthy_cluster_gets_its_plan_there_and_back() {
           m2 (2, follower, http://10.0.0.2:2379): etcd 3.7.4, 1.2 GB of 8.0 GB
           m3 (3, follower, http://10.0.0.3:2379): etcd 3.7.4, 1.2 GB of 8.0 GB
 
-        To Quorate:
+        Migration steps:
           1. quoratectl --endpoints http://10.0.0.2:2379 '--cacert=/etc/ca file.pem' snapshot save before-quorate.db
-          2. m2: stop etcd (systemctl stop, or SIGTERM) and have its service run
+          2. m2: stop etcd (systemctl stop, or SIGTERM), then restart its service with this command:
                quorate --name m2 --data-dir=/var/lib/etcd
-             until it succeeds: quoratectl --endpoints http://10.0.0.2:2379 '--cacert=/etc/ca file.pem' endpoint health
-          3. m3: stop etcd (systemctl stop, or SIGTERM) and have its service run
+             repeat until it succeeds: quoratectl --endpoints http://10.0.0.2:2379 '--cacert=/etc/ca file.pem' endpoint health
+          3. m3: stop etcd (systemctl stop, or SIGTERM), then restart its service with this command:
                quorate --name m3 --data-dir=/var/lib/etcd
-             until it succeeds: quoratectl --endpoints http://10.0.0.3:2379 '--cacert=/etc/ca file.pem' endpoint health
-          4. m1: stop etcd (systemctl stop, or SIGTERM) and have its service run
+             repeat until it succeeds: quoratectl --endpoints http://10.0.0.3:2379 '--cacert=/etc/ca file.pem' endpoint health
+          4. m1: stop etcd (systemctl stop, or SIGTERM), then restart its service with this command:
                quorate --name m1 --data-dir=/var/lib/etcd
-             until it succeeds: quoratectl --endpoints http://10.0.0.1:2379 '--cacert=/etc/ca file.pem' endpoint health
+             repeat until it succeeds: quoratectl --endpoints http://10.0.0.1:2379 '--cacert=/etc/ca file.pem' endpoint health
           5. quoratectl --endpoints http://10.0.0.2:2379,http://10.0.0.3:2379,http://10.0.0.1:2379 '--cacert=/etc/ca file.pem' endpoint hashkv
 
-        Back, as long as one member runs etcd: start etcd again in the place of the others.
+        Rollback while at least one member still runs etcd: restart the migrated members with etcd.
 
-        Back from Quorate alone:
+        Rollback after all members run Quorate:
           1. quoratectl --endpoints http://10.0.0.2:2379 '--cacert=/etc/ca file.pem' snapshot save before-etcd.db
-          2. m2: stop it (systemctl stop, or SIGTERM) and have its service run
+          2. m2: stop the member (systemctl stop, or SIGTERM), then restart its service with this command:
                /usr/bin/etcd --name m2 --data-dir=/var/lib/etcd
-             until it succeeds: quoratectl --endpoints http://10.0.0.2:2379 '--cacert=/etc/ca file.pem' endpoint health
-          3. m3: stop it (systemctl stop, or SIGTERM) and have its service run
+             repeat until it succeeds: quoratectl --endpoints http://10.0.0.2:2379 '--cacert=/etc/ca file.pem' endpoint health
+          3. m3: stop the member (systemctl stop, or SIGTERM), then restart its service with this command:
                /usr/bin/etcd --name m3 --data-dir=/var/lib/etcd
-             until it succeeds: quoratectl --endpoints http://10.0.0.3:2379 '--cacert=/etc/ca file.pem' endpoint health
-          4. m1: stop it (systemctl stop, or SIGTERM) and have its service run
+             repeat until it succeeds: quoratectl --endpoints http://10.0.0.3:2379 '--cacert=/etc/ca file.pem' endpoint health
+          4. m1: stop the member (systemctl stop, or SIGTERM), then restart its service with this command:
                /usr/bin/etcd --name m1 --data-dir=/var/lib/etcd
-             until it succeeds: quoratectl --endpoints http://10.0.0.1:2379 '--cacert=/etc/ca file.pem' endpoint health
+             repeat until it succeeds: quoratectl --endpoints http://10.0.0.1:2379 '--cacert=/etc/ca file.pem' endpoint health
           5. quoratectl --endpoints http://10.0.0.2:2379,http://10.0.0.3:2379,http://10.0.0.1:2379 '--cacert=/etc/ca file.pem' endpoint hashkv
     "#]].assert_eq(&text::of(&report));
 }
@@ -145,19 +145,16 @@ fn whatever_is_in_the_way_is_named() {
     );
     let mut mixed = cluster("3.6.17");
     mixed[2] = member(3, "3.7.4", "--name m3");
-    blocked(&mixed, expect![": members of etcd 3.6 and 3.7 are mixed"]);
+    blocked(&mixed, expect![": the cluster mixes etcd 3.6 and 3.7"]);
     let mut partly_away = cluster("3.7.4");
     partly_away[1] = silent(2);
-    blocked(
-        &partly_away,
-        expect!["m2: does not answer: connection refused"],
-    );
+    blocked(&partly_away, expect!["m2: unreachable: connection refused"]);
     let mut old_api = cluster("3.5.36");
     old_api[0] = member(1, "3.5.36", "--enable-v2");
     blocked(
         &old_api,
         expect![
-            "m1: runs with --enable-v2: Quorate has no v2 API and no v2 proxy, nor has etcd 3.6"
+            "m1: runs with --enable-v2, but Quorate, like etcd 3.6, has no v2 API and no v2 proxy"
         ],
     );
     let mut troubled = cluster("3.7.4");
@@ -179,10 +176,10 @@ fn whatever_is_in_the_way_is_named() {
     blocked(
         &troubled,
         expect![[r#"
-        : a downgrade to 3.6.0 is under way
-        m1,m2,m3: alarm NOSPACE: the quota is used up, and writes are refused
-        m1,m2,m3: has 22 GB of data, which Quorate keeps in memory
-        m1,m2,m3: knows no leader: no write and no linearizable read is answered"#]],
+        : a downgrade to 3.6.0 is in progress
+        m1,m2,m3: has 22 GB of data, which is too much for Quorate to keep in memory
+        m1,m2,m3: no leader: this member cannot serve writes or linearizable reads
+        m1,m2,m3: storage quota exceeded (alarm NOSPACE): writes are rejected"#]],
     );
 }
 
@@ -201,11 +198,11 @@ fn what_is_good_to_know_blocks_nothing() {
         .map(|note| format!("{}: {}", note.members.join(","), note.what))
         .collect();
     expect![[r#"
-        m1: --force-new-cluster must not be given again
-        m1: --snapshot-count: accepted without effect
-        m2: does not show its flags
-        m2: is a learner and moves first
-        : with 1 voting member(s), clients wait while one restarts"#]]
+        m1: --force-new-cluster must not be passed when the member restarts
+        m1: Quorate accepts but ignores --snapshot-count
+        m2: is a learner, so the plan migrates it first
+        m2: its flags cannot be checked, because /debug/vars does not report its command line
+        : with only 1 voting member(s), the cluster is unavailable while one restarts"#]]
     .assert_eq(&notes.join("\n"));
 }
 

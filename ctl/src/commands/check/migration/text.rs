@@ -12,7 +12,7 @@ pub(super) fn of(report: &Report) -> String {
     for member in &report.members {
         text += &line_of(member);
     }
-    for (title, blocks) in [("In the way", true), ("Good to know", false)] {
+    for (title, blocks) in [("Blockers", true), ("Notes", false)] {
         let found = report.obstacles.iter();
         let mut found = found
             .filter(|obstacle| obstacle.blocks == blocks)
@@ -39,18 +39,20 @@ pub(super) fn of(report: &Report) -> String {
     let when = if report.ready {
         ""
     } else {
-        ", once nothing is in the way"
+        " (after resolving the blockers)"
     };
     if report.there.is_empty() {
-        text += "\nAll members have moved.\n";
+        text += "\nAll members already run Quorate.\n";
     } else {
-        text += &format!("\nTo Quorate{when}:\n{}", steps(&report.there, "etcd"));
+        text += &format!("\nMigration steps{when}:\n{}", steps(&report.there, "etcd"));
     }
     if !report.there.is_empty() {
-        text += "\nBack, as long as one member runs etcd: start etcd again in the place of the others.\n";
+        text += "\n\
+             Rollback while at least one member still runs etcd: restart the migrated members \
+             with etcd.\n";
     }
-    text += "\nBack from Quorate alone:\n";
-    text + &steps(&report.back, "it")
+    text += "\nRollback after all members run Quorate:\n";
+    text + &steps(&report.back, "the member")
 }
 
 fn heading(report: &Report) -> String {
@@ -76,7 +78,7 @@ fn line_of(member: &Shown) -> String {
     } = member;
     let name = name.escape_debug();
     if member.version.is_empty() {
-        return format!("  {name} ({id}, {endpoint}): does not answer\n");
+        return format!("  {name} ({id}, {endpoint}): unreachable\n");
     }
     let mut line = format!("  {name} ({id}, {role}, {endpoint}): {server} {version}");
     let _ = write!(line, ", {}", size(member.data_bytes.unsigned_abs()));
@@ -87,7 +89,7 @@ fn line_of(member: &Shown) -> String {
         let _ = write!(line, ", {keys} keys");
     }
     if !member.features.is_empty() {
-        let _ = write!(line, ", with {}", member.features.join(", "));
+        let _ = write!(line, ", feature gates: {}", member.features.join(", "));
     }
     line + "\n"
 }
@@ -109,16 +111,20 @@ fn steps(steps: &[Step], present: &str) -> String {
         text += &match step.act {
             Act::Run => format!("{lead}{line}\n"),
             Act::Stop => format!(
-                "{lead}{}: stop {present} (systemctl stop, or SIGTERM) and have its service run\n",
+                "{lead}{}: stop {present} (systemctl stop, or SIGTERM), then restart its service \
+                 with this command:\n",
                 step.member.escape_debug()
             ),
             Act::Start if step.command.len() == 1 => {
-                format!("{lead}  {line}, with the flags, variables and files that it has now\n")
+                format!(
+                    "{lead}  {line} (with the member's current flags, environment and \
+                     configuration files)\n"
+                )
             }
             Act::Start => format!("{lead}  {line}\n"),
             Act::Await => match step.shows {
-                Some(shown) => format!("{lead}until it shows {shown} for each member: {line}\n"),
-                None => format!("{lead}until it succeeds: {line}\n"),
+                Some(shown) => format!("{lead}repeat until every member shows {shown}: {line}\n"),
+                None => format!("{lead}repeat until it succeeds: {line}\n"),
             },
         };
         is_inside = matches!(step.act, Act::Stop | Act::Start);
