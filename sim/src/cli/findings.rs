@@ -103,6 +103,9 @@ pub(super) fn print_paths(folder: &Path) {
 pub(super) fn describe_minimized(seed: &str, events_before: u64, small: &Failing) -> String {
     let (before, after) = (number(events_before), number(small.events));
     let own = small.case.seed;
+    if small.events >= events_before {
+        return format!("no run shorter than {seed} ({before} events) was found within the budget");
+    }
     format!(
         "from {seed} ({before} events) to the scenario reported above ({after} events, run with seed {own})"
     )
