@@ -39,6 +39,10 @@ pub fn check_found(
         hard_state: known,
         ..
     } = shadow;
+    let verb = match property {
+        "durable.platter" => "would lose",
+        _ => "lost",
+    };
     let state = found.hard_state;
     let keeps_vote = state.term > known.term
         || (state.term == known.term && (state.vote == known.vote || known.vote == 0));
@@ -52,7 +56,7 @@ pub fn check_found(
             ),
         });
         format!(
-            "{} lost its term or vote: recovery finds {state}, but it had synced {known}",
+            "{} {verb} its term or vote: recovery finds {state}, but it had synced {known}",
             show::member(member)
         )
     })?;
@@ -78,7 +82,7 @@ pub fn check_found(
         .find(|&index| found.entry(index) != durable.entry(index));
     facts.expect(property, lost.is_none(), || {
         format!(
-            "{} lost a synced log entry: entry {} is missing or changed; the recovered log ends \
+            "{} {verb} a synced log entry: entry {} is missing or changed; the recovered log ends \
              at index {}, and the log was synced up to index {}",
             show::member(member),
             lost.unwrap_or_default(),

@@ -220,7 +220,7 @@ impl Leases {
             || {
                 format!(
                     "lease {lease} expired at {}, but its TTL of {} s from the grant or renewal \
-                     at {} guaranteed it until {}",
+                     at {} lasts until {} even on the fastest clock",
                     show::time(ended_ns),
                     known.ttl,
                     show::time(known.promised_from_ns),

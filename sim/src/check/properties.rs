@@ -99,7 +99,7 @@ const ALL: &[Property] = &[
     property(
         "raft.monotone",
         "Raft state regression",
-        "A running member's term, commit index and applied index never decrease, and applied index <= commit index <= last index.",
+        "A member restarts in its synced term, its term, commit index and applied index never decrease while it runs, and it applies only committed entries from its log.",
     ),
     property(
         "raft.promise",

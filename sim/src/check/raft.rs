@@ -397,8 +397,9 @@ impl Raft {
             && position.committed <= last;
         facts.expect("raft.monotone", grows, || {
             format!(
-                "{} moved from ({before}) to ({position}), and its log ends at index {last}",
-                show::member(member)
+                "{} {}",
+                show::member(member),
+                regression(before, position, last)
             )
         })?;
         followed.known_durable = followed.shadow.durable.last();
@@ -539,6 +540,22 @@ impl Raft {
                 .retain(|_, (entry, _)| found.entry(entry.index) == Some(entry));
         }
         Ok(())
+    }
+}
+
+/// Describes which part of `raft.monotone` a new position violates.
+fn regression(before: Position, now: Position, last: u64) -> String {
+    let counters = [
+        ("term", before.term, now.term),
+        ("commit index", before.committed, now.committed),
+        ("applied index", before.applied, now.applied),
+    ];
+    match counters.into_iter().find(|(_, before, now)| now < before) {
+        Some((name, before, now)) => format!("went back from {name} {before} to {name} {now}"),
+        None if now.committed > last => {
+            format!("committed past the end of its log at index {last} ({now})")
+        }
+        None => format!("applied entries that are not committed ({now})"),
     }
 }
 

@@ -67,7 +67,7 @@ pub(crate) fn keys(key: &[u8], end: &[u8]) -> String {
     match end {
         [] => format!("key {}", quoted(key)),
         [0] if key == [0] => "all keys".to_owned(),
-        [0] => format!("keys from {}", quoted(key)),
+        [0] => format!("keys from {} onward", quoted(key)),
         _ => format!("keys from {} to {}", quoted(key), quoted(end)),
     }
 }

@@ -162,7 +162,7 @@ impl Follow {
                     _ => "a watch delivered a wrong event",
                 };
                 let expected = match change {
-                    None => format!("no event was due from revision {} on", self.next),
+                    None => format!("it only needed events from revision {} onward", self.next),
                     Some(change) if change.to_string() == show_event(event) => match &event.kv {
                         Some(kv) if *kv != change.kv => {
                             format!("its {}", show::difference(kv, &change.kv))

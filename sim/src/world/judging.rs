@@ -207,7 +207,12 @@ impl World {
                     );
                     confirmed.map_err(|it| match self.ledger.get(position.committed) {
                         Some(last) if last.entry.term < term => {
-                            it.means("a new leader had not yet committed an entry in its term")
+                            let detail = format!(
+                                "{} had not yet committed an entry as leader in term {term}, but \
+                                 it served {request} without confirmation from a quorum",
+                                show::member(member)
+                            );
+                            Violation::new(it.property, detail)
                         }
                         _ => it,
                     })?;
