@@ -72,9 +72,7 @@ impl<'a> Row<'a> {
         let remark = match (from, summary.missing()) {
             (None, _) => "no full snapshot yet".to_owned(),
             (Some(_), Some(missing)) => format!("gap in the Raft log at entry {missing}"),
-            (Some(_), None) if summary.is_clone => {
-                "written by a clone; used only with --timeline".to_owned()
-            }
+            (Some(_), None) if summary.is_clone => "used only with --timeline".to_owned(),
             (Some(_), None) => String::new(),
         };
         let complete = summary.complete.unwrap_or_default();
