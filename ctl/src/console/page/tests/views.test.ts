@@ -366,7 +366,7 @@ for (const setting of settings()) {
       const { revision } = await ask("key", { key: "/compacted", revision: 0 });
       // Leases of earlier tests may end meanwhile, and go on with the revisions.
       await page.waitForFunction(
-        (revision) => Number(/now \(revision (\d+)/.exec(document.body.textContent)?.[1]) >= revision,
+        (revision) => Number(/current revision \((\d+)/.exec(document.body.textContent)?.[1]) >= revision,
         revision,
       );
       await page.getByRole("button", { name: "Compact…" }).click();
