@@ -20,11 +20,13 @@ lints() {
     step "formatting" cargo fmt --all -- --check
     step "lints of shell scripts" ci/scripts.sh
     step "lints, and the purity fence of core" cargo clippy --workspace --all-targets --features quorate-sim/museum -- -D warnings
+    step "lints of the slow suites" cargo clippy --workspace --test '*' --features quorate-sim/museum -- -D warnings
     step "lints of core and simulator without planted bugs" cargo clippy --workspace --bin quorate-sim --test museum -- -D warnings
     step "licences, advisories, sources" ci/deny.sh
 }
 
 processes() {
+    step "slow test suites" cargo test-slow
     step "the console in a browser" ci/console.sh
     step "the page of a simulated run in a browser" ci/page.sh
     step "kill -9 of real processes" ci/kill.sh
@@ -40,11 +42,13 @@ processes() {
 }
 
 simulations() {
-    # The simulator runs long enough to be optimized, but not to be linked as one program, nor to be built twice.
-    export CARGO_PROFILE_RELEASE_LTO=off CARGO_PROFILE_RELEASE_CODEGEN_UNITS=16 CARGO_PROFILE_RELEASE_DEBUG=false
     step "known bugs, planted" ci/museum.sh
     SIM=$target/release/quorate-sim step "simulation" ci/simulate.sh
     step "simulation of the shell" ci/shell.sh
+}
+
+docs() {
+    SIM=$target/release/quorate-sim step "commands in the README and the tutorials" ci/docs.sh
 }
 
 all() {
@@ -59,6 +63,7 @@ all() {
     processes
     tail --lines=+1 --follow --pid="$simulating" "$log"
     wait "$simulating"
+    docs
     printf '\n== all passed in %d s\n' "$SECONDS"
 }
 

@@ -13,7 +13,7 @@ if [ "${1:-}" != --inside ]; then
         echo "skipped: everything, because no file system can be mounted here"
         exit
     fi
-    built=$(cargo test --no-run --message-format=json)
+    built=$(cargo test --no-run --lib --test members --message-format=json)
     executable() { # source file
         grep -F "$1\"" <<<"$built" | sed -n 's/.*"executable":"\([^"]*\)".*/\1/p'
     }

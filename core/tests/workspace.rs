@@ -103,13 +103,8 @@ fn dependencies_point_down() {
             ],
         ),
     ];
-    let metadata = cargo_metadata::MetadataCommand::new()
-        .current_dir(root())
-        .no_deps()
-        .exec()
-        .expect("cargo metadata");
-    let members: BTreeSet<_> = metadata
-        .packages
+    let packages = packages();
+    let members: BTreeSet<_> = packages
         .iter()
         .map(|package| package.name.to_string())
         .collect();
@@ -121,7 +116,7 @@ fn dependencies_point_down() {
             .collect(),
         "each crate has a place"
     );
-    for package in &metadata.packages {
+    for package in &packages {
         let (_, may_use) = allowed
             .iter()
             .find(|(name, _)| package.name == *name)
@@ -167,6 +162,47 @@ fn the_package_for_cargo_install_has_the_versions_of_the_workspace() {
         other.is_empty(),
         "copy Cargo.lock to tools/install, and run `cargo metadata` there: {other:#?}"
     );
+}
+
+fn packages() -> Vec<cargo_metadata::Package> {
+    let mut command = cargo_metadata::MetadataCommand::new();
+    let metadata = command.current_dir(root()).no_deps().exec();
+    metadata.expect("cargo metadata").packages
+}
+
+#[test]
+fn suites_that_cargo_test_skips_are_in_the_test_slow_alias() {
+    let config = std::fs::read_to_string(root().join(".cargo/config.toml")).unwrap();
+    let in_alias = config.split("\"--test=").skip(1);
+    let in_alias = in_alias.filter_map(|rest| Some(rest.split_once('"')?.0.to_owned()));
+    let targets = packages().into_iter().flat_map(|package| package.targets);
+    let skipped = targets.filter(|target| target.is_test() && !target.test);
+    assert_eq!(
+        skipped.map(|target| target.name).collect::<BTreeSet<_>>(),
+        in_alias.collect()
+    );
+}
+
+#[test]
+fn cargo_run_starts_a_member() {
+    let defaults = packages().into_iter().filter_map(|it| it.default_run);
+    assert_eq!(defaults.collect::<Vec<_>>(), ["quorate"]);
+}
+
+#[test]
+fn the_dist_profile_resets_every_lowered_opt_level() {
+    let manifest = std::fs::read_to_string(root().join("Cargo.toml")).unwrap();
+    let overrides = |profile: &str| -> Vec<(&str, &str)> {
+        let (_, rest) = manifest.split_once(profile).expect("the section exists");
+        let section = rest.lines().take_while(|line| !line.starts_with('['));
+        section
+            .filter_map(|line| line.split_once(".opt-level = "))
+            .collect()
+    };
+    let lowered = overrides("[profile.release.package]");
+    assert!(!lowered.is_empty());
+    let reset: Vec<_> = lowered.iter().map(|(name, _)| (*name, "3")).collect();
+    assert_eq!(overrides("[profile.dist.package]"), reset);
 }
 
 /// Lines a source file may have. It only ever goes down.
@@ -228,13 +264,9 @@ fn the_simulated_runtime_is_in_no_ordinary_build() {
 /// A crate that is packed for another machine leaves everything outside its own folder behind.
 #[test]
 fn crates_hold_the_files_that_they_are_built_from() {
-    let metadata = cargo_metadata::MetadataCommand::new()
-        .current_dir(root())
-        .no_deps()
-        .exec()
-        .expect("cargo metadata");
+    let packages = packages();
     let mut checked = 0;
-    for package in &metadata.packages {
+    for package in &packages {
         if package.publish.as_ref().is_some_and(Vec::is_empty) {
             continue;
         }
