@@ -5,5 +5,5 @@ mod peer {
     mod links;
     mod member;
     mod port;
-    mod strangers;
+    mod unknown_peers;
 }

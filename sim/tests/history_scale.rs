@@ -1,4 +1,4 @@
-//! How long and how much it takes to judge a large history (docs/simulation.md): 100,000 operations, 5 % unknown.
+//! How long and how much it takes to judge a large history: 100,000 operations, 5 % unknown.
 
 use std::time::Instant;
 

@@ -2,8 +2,12 @@
 //!
 //! etcd 3.5 and older never read the `members` bucket. They rebuild the membership at every start
 //! from the last Raft snapshot and the conf changes after it, so errors in the bucket went
-//! unnoticed (`docs/migration.md` lists them) and survive upgrades. The `confState` key is no
+//! unnoticed (see `docs/guides/migrate.md`) and survive upgrades. The `confState` key is no
 //! better: a restore leaves that of the old cluster in place, and 3.4 does not write it.
+//!
+//! These versions also leave conf changes in the WAL that they rejected after logging them, no term
+//! in the `db` file, and a consistent index that is behind the applied entries, or ahead of the
+//! commit index or the WAL.
 //!
 //! [`reconcile`] rebuilds the membership the way those versions do. Its inputs are replicated, so
 //! every member gets the same result. It never guesses who votes: without evidence it returns an

@@ -1,7 +1,7 @@
 //! The table of etcd's flags: name, form, default, and what Quorate does with it.
 //!
 //! Everything else is derived from it: the parser, the environment variables, the help text, the keys of the
-//! configuration file and the table in `docs/compatibility.md`. It never reads anything.
+//! configuration file and the table in `docs/reference/compatibility.md`. It never reads anything.
 
 /// Which part of the help text shows the flag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -36,7 +36,7 @@ fn differences(ours: &str, etcd: &str) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn everybody_is_answered_what_etcd_answers() {
+async fn every_caller_gets_the_same_response_as_from_etcd() {
     let authority = Authority::new();
     authority.issue("server", "", &["127.0.0.1"]);
     let mut member = Member::cluster(1).remove(0);

@@ -1,4 +1,4 @@
-//! Histories as lines of JSON, one operation a line (docs/simulation.md says what the fields are).
+//! Histories as lines of JSON, one operation a line (see `docs/simulation/testing-your-code.md`).
 
 use std::fmt;
 use std::io::BufRead;

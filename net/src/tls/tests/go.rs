@@ -14,7 +14,7 @@ use super::*;
 /// 2030-01-01T00:00:00Z, the time at which Go verified.
 const NOW: UnixTime = UnixTime::since_unix_epoch(Duration::from_secs(1_893_456_000));
 
-/// Cases that Go accepts and Quorate rejects. `docs/security.md` lists them.
+/// Cases that Go accepts and Quorate rejects. `docs/reference/compatibility.md` lists them.
 const STRICTER: [&str; 3] = [
     "P-224 CA signs with SHA-256",
     "RSA 1024 CA signs with SHA-256",

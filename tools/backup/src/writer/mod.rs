@@ -1,4 +1,4 @@
-//! The backup protocol as a sans-IO state machine. `docs/backups.md` states its invariants.
+//! The backup protocol as a sans-IO state machine. See `docs/internals/backups.md`.
 //!
 //! ```text
 //!   follower ──► Search: read the heads, confirm leadership, find the timeline in the own log

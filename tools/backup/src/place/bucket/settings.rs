@@ -1,4 +1,4 @@
-//! Reads the S3 client's configuration from the environment. `docs/s3.md` lists the variables.
+//! Reads the S3 client's configuration from the environment. See `docs/reference/s3.md`.
 
 use quorate_net::tls::{ClientTls, TlsInfo};
 use rusty_s3::{Bucket as Address, Credentials, UrlStyle};

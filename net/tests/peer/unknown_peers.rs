@@ -69,7 +69,7 @@ async fn a_peer_at_the_address_of_another_one_makes_nobody_leave() {
 }
 
 #[tokio::test]
-async fn answers_of_strangers_are_no_news_about_the_cluster() {
+async fn invalid_peer_responses_only_mark_the_peer_unreachable() {
     for answer in [
         "403 Forbidden\r\n",
         "410 Gone\r\n",
