@@ -218,7 +218,7 @@ impl Swept {
         let (_, record) = record(|| run_options(SEED, self.sweep.options(*point), false));
         let mut headline = Headline::new(failure, &record, command);
         let name = self.sweep.name;
-        headline.faults = format!("not analyzed (injected: {name}, at crash point {point})");
+        headline.faults = format!("unknown (injected: {name}, at crash point {point})");
         Some(headline)
     }
 }

@@ -232,7 +232,7 @@ impl<'a> Report<'a> {
         let (checks, all) = (number(total.facts_total()), PROPERTIES.len());
         row(
             "Checks:",
-            format!("{checks}, covering {checked} of {all} properties"),
+            format!("{checks} ({checked} of {all} properties were exercised)"),
         );
         let seconds = elapsed.as_secs_f64();
         let speed = match total.busy.as_secs_f64() {

@@ -243,7 +243,7 @@ fn an_analyzed_failure_starts_with_five_lines_whose_command_reproduces_it() {
         let name = Property::find(property).expect("a property").anomaly();
         assert_eq!(anomaly, format!("{name} ({property})"));
         assert!(
-            faults.contains(fault) && !faults.contains("not analyzed"),
+            faults.contains(fault) && !faults.contains("unknown"),
             "{text}"
         );
         assert!(
@@ -279,7 +279,7 @@ fn many_unanalyzed_failures_share_one_report_that_says_so() {
     let (code, text) = simulate(&run);
     assert_eq!(code, Some(1), "{text}");
     let [anomaly, evidence, faults, hint, command] = headline(&text);
-    assert!(faults.starts_with("not analyzed"), "{text}");
+    assert!(faults.starts_with("unknown"), "{text}");
     assert!(hint.contains("a hint"), "{text}");
     assert!(
         detail(&text, "Failing seeds:").split(", ").count() > 4,

@@ -12,6 +12,9 @@ use crate::shrink::Failing;
 /// Longer evidence is truncated here. The details of a report have all of it.
 const EVIDENCE_CHARS_MAX: usize = 220;
 
+/// Introduces the [`background_faults`].
+const UNTESTED: &str = "Also enabled, and possibly needed";
+
 /// The five lines that start every failure report. `Display` prints them with their labels and
 /// without a final newline.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,10 +63,10 @@ impl Headline {
         let background = background_faults(&small.case.options).join(", ");
         self.faults = match (names.is_empty(), background.is_empty()) {
             (true, true) => "none".to_owned(),
-            (true, false) => format!("no scheduled fault; the minimized run keeps {background}"),
+            (true, false) => format!("no scheduled fault. {UNTESTED}: {background}"),
             (false, true) => list_faults(&names, is_ordered),
             (false, false) => format!(
-                "{}; the minimized run also keeps {background}",
+                "{}. {UNTESTED}: {background}",
                 list_faults(&names, is_ordered)
             ),
         };
@@ -121,9 +124,9 @@ fn not_analyzed(record: &Record) -> String {
         }
     }
     match kinds.is_empty() {
-        true => "not analyzed".to_owned(),
+        true => "unknown, because the run was not minimized".to_owned(),
         false => format!(
-            "not analyzed (injected before the failure: {})",
+            "unknown, because the run was not minimized (injected before the failure: {})",
             kinds.join(", ")
         ),
     }
@@ -140,7 +143,10 @@ fn background_faults(options: &Options) -> Vec<&'static str> {
         (disk.stall_ppm > 0, "random disk stalls"),
         (disk.torn_ppm > 0, "torn writes"),
         (options.clocks.forget, "a wall clock that resets on restart"),
-        (options.core_first, "a phase in which only a quorum heals"),
+        (
+            options.core_first,
+            "a minority that stays down for a while after the faults end",
+        ),
         (
             options.final_power_loss,
             "a final power loss on all members",
@@ -184,7 +190,7 @@ mod tests {
         let text = headline("raft.confirmed", &"größer\n".repeat(200)).to_string();
         assert_eq!(text.lines().count(), 5, "{text}");
         assert!(text.lines().all(|it| it.chars().count() < 240), "{text}");
-        assert!(text.contains("Faults needed: not analyzed\n"), "{text}");
+        assert!(text.contains("Faults needed: unknown, because"), "{text}");
         assert!(text.contains("(a hint based on the property)"), "{text}");
     }
 

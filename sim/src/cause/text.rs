@@ -106,9 +106,13 @@ pub fn explain(cause: &Cause, small: &Failing, faults_before: usize) -> String {
     if !cause.faults.is_empty() {
         add_fault_table(&mut text, cause);
     }
+    // If no event changes the chance of failure, the chart is flat and says nothing.
+    if cause.deciding().is_none() {
+        return text;
+    }
     add(
         &mut text,
-        "\nShare of reruns that fail when all random choices after an event are resampled:",
+        "\nShare of reruns that fail when they replay up to an event and then use a new seed:",
     );
     add(&mut text, "  event failing");
     for it in &cause.curve {
@@ -132,7 +136,7 @@ fn turning_point(cause: &Cause, small: &Failing) -> String {
         ),
         None => match cause.curve.first().map(|first| first.share.percent()) {
             Some(percent @ 80..) => format!(
-                "The failure hardly depends on random choices: {percent}% of reruns fail with all of them resampled."
+                "The failure hardly depends on the seed: with the same faults, {percent}% of other seeds fail too."
             ),
             _ => "No single event makes the failure much more likely.".to_owned(),
         },
@@ -160,7 +164,7 @@ fn add_fault_table(text: &mut String, cause: &Cause) {
         };
         let shares = [it.with, it.without, it.sooner, it.later].map(|share| share.to_string());
         let [with, without, sooner, later] = shares;
-        let swapped = it.swapped.map_or("-".to_owned(), |it| it.to_string());
+        let swapped = it.swapped.map_or("n/a".to_owned(), |it| it.to_string());
         row(&it.fault, [with, without, sooner, later, swapped], verdict);
     }
 }

@@ -113,7 +113,7 @@ fn explain(failed: &Failed<'_>, out: &Path, events_max: u64) -> Explanation {
         return Err("interrupted".to_owned());
     }
     if events_max == 0 {
-        return Err("the budget ran out; raise --shrink-limit".to_owned());
+        return Err("--shrink-limit was reached".to_owned());
     }
     eprintln!(
         "minimizing {} (Ctrl-C to stop early)",

@@ -104,10 +104,12 @@ pub(super) fn describe_minimized(seed: &str, events_before: u64, small: &Failing
     let (before, after) = (number(events_before), number(small.events));
     let own = small.case.seed;
     if small.events >= events_before {
-        return format!("no run shorter than {seed} ({before} events) was found within the budget");
+        return format!(
+            "no run shorter than {seed} ({before} events) was found within the time limit"
+        );
     }
     format!(
-        "from {seed} ({before} events) to the scenario reported above ({after} events, run with seed {own})"
+        "from {seed} ({before} events) to {after} events; the minimized scenario fails with seed {own}"
     )
 }
 

@@ -24,5 +24,7 @@ pub fn parse(name: &str) -> Result<Bug, String> {
 /// What a command line needs to plant the present bug again, with a blank before it.
 pub fn argument() -> String {
     let present = museum::present();
-    present.map_or_else(String::new, |exhibit| format!(" --museum {}", exhibit.id))
+    present.map_or_else(String::new, |exhibit| {
+        format!(" --inject-bug {}", exhibit.id)
+    })
 }
