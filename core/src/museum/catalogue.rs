@@ -49,7 +49,7 @@ pub const CATALOGUE: [Exhibit; 40] = [
     exhibit("B06", Bug::CommitIndexUnsorted, "openraft#1802", "the leader takes the commit index from the middle of an unsorted list of match indexes"),
     exhibit("B07", Bug::VoteByLengthFirst, "openraft a48a3282", "a voter compares log lengths before last terms when it decides whether a candidate is up to date"),
     exhibit("B08", Bug::SuffixDeletedFirst, "openraft 9540c904", "the WAL's tail is erased and synced before it is rewritten together with the new entries"),
-    exhibit("B09", Bug::AnswerBeforeSync, "YugabyteDB#32875, ZOOKEEPER-4785", "a follower acknowledges an empty append while earlier entries are not yet synced"),
+    exhibit("B09", Bug::AnswerBeforeSync, "YugabyteDB#32875, ZOOKEEPER-4785", "a member sends a vote or acknowledges an empty append while earlier writes are not yet synced"),
     exhibit("B10", Bug::VoteUnsynced, "rostam#94", "a member sends its vote without writing it to disk"),
     exhibit("B11", Bug::VoteForgotten, "rethinkdb#5289", "a member forgets its term and vote when it restarts"),
     exhibit("B12", Bug::ChangeBeforeCommit, "redpanda PR#17675", "the leader accepts a membership change while the previous one is still uncommitted"),

@@ -229,7 +229,7 @@ impl Node {
         assert_eq!(
             conf_state,
             self.state.membership.conf_state(),
-            "raft and membership agree on who votes"
+            "Raft's voters and learners (left) differ from the stored membership (right)"
         );
         self.announce_peers();
         self.active_since

@@ -65,7 +65,7 @@ impl Checkpoints {
     pub(super) fn on_installed(&mut self, record: SnapshotRecord, data_bytes: u64) {
         assert!(
             self.in_flight.is_none(),
-            "nothing replaces what is installed"
+            "a snapshot was installed while a checkpoint was being written"
         );
         self.last = record.index;
         self.record = Some(record);
