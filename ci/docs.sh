@@ -83,6 +83,8 @@ if [ "${1:-}" = --inside ]; then
     cd "$work/checkout"
     cp -r "$root/scenarios" .
     ln -s "$QUORATE_BIN" target/release
+    # The README starts its member in another terminal.
+    [ "$3" != README.md ] || cargo run --release 2>"$work/member.log" &
     check_page "$3"
     exit
 fi
