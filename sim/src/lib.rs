@@ -14,6 +14,8 @@ pub mod effort;
 pub mod embedded;
 pub mod evidence;
 pub mod history;
+mod initial_members;
+mod labels;
 pub mod load;
 pub mod model;
 #[cfg(feature = "museum")]

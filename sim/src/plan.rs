@@ -10,7 +10,7 @@ use std::fmt;
 
 pub use kinds::{ALTERED, KINDS, LOST_QUORUM, is_drill};
 
-use crate::cause::fault_label;
+use crate::labels::fault_label;
 use crate::random::Stream;
 use kinds::{Lot, Share};
 

@@ -30,11 +30,12 @@ use crate::options::Case;
 use crate::run::Failure;
 use crate::shrink::{Failing, Trial, run_case};
 
+pub use crate::labels::fault_label;
 pub use difference::{Difference, State, compare};
 pub use groups::{Group, group};
 pub use headline::Headline;
 pub(crate) use headline::list_faults;
-pub use labels::{describe, fault_label};
+pub use labels::describe;
 pub use nearest::{Likelihood, Nearest};
 pub use needs::{Necessity, Need, Share, needs};
 pub use origin::Origin;

@@ -20,7 +20,7 @@ const ITEMS_MAX: usize = 8;
 
 /// A member's name. Replacement members have no number and are named by a prefix of their ID.
 pub(crate) fn member(member: MemberId) -> String {
-    match crate::world::name(member) {
+    match crate::initial_members::name(member) {
         _ if member.0 == 0 => "no member".to_owned(),
         name if name.starts_with('m') => name,
         name => format!("member#{name}"),

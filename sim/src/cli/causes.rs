@@ -145,13 +145,6 @@ fn explain(failed: &Failed<'_>, out: &Path, events_max: u64) -> Explanation {
     })
 }
 
-pub(super) fn in_words(kinds: &[&str]) -> String {
-    match kinds {
-        [] => "no fault".to_owned(),
-        kinds => kinds.join(", "),
-    }
-}
-
 fn to_json(group: &Group, explanation: &Explanation, failures: &[Failed<'_>]) -> Value {
     let seeds = group.failures.iter().map(|number| {
         let Failed { subject, seed, .. } = &failures[*number];

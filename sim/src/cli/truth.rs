@@ -8,7 +8,6 @@ use quorate_sim::cause::Origin;
 use quorate_sim::effort;
 use quorate_sim::museum::{Catch, Explained, Hunt, Sorted, TRAIL_SEEDS, each};
 
-use super::causes::in_words;
 use super::{findings, say};
 use crate::subject::Subject;
 
@@ -190,4 +189,11 @@ pub(super) fn sort(hunts: &[Hunt], failures: u64, seeds_max: u64, jobs: usize) -
         begun.elapsed().as_secs_f64()
     ));
     ExitCode::from(u8::from(right * 100 < all * RIGHT_MIN))
+}
+
+fn in_words(kinds: &[&str]) -> String {
+    match kinds {
+        [] => "no fault".to_owned(),
+        kinds => kinds.join(", "),
+    }
 }

@@ -4,9 +4,8 @@
 
 use quorate_core::types::MemberId;
 
-use crate::cause::fault_label;
-use crate::plan::{ALTERED, KINDS, LOST_QUORUM};
-use crate::world::name;
+use crate::initial_members::name;
+use crate::labels::{fault_label, is_fault};
 
 /// What happened and its details, which may be empty. An unknown kind is returned as it is.
 pub(crate) fn note(kind: &'static str, detail: u64) -> (&'static str, String) {
@@ -49,7 +48,7 @@ pub(crate) fn note(kind: &'static str, detail: u64) -> (&'static str, String) {
         "load and faults end" => plain("workload and faults stop"),
         "everything heals" => plain("all faults heal"),
         "is rid of" => ("fault ends", format!("fault {detail}")),
-        _ if KINDS.contains(&kind) || [ALTERED, LOST_QUORUM].contains(&kind) => {
+        _ if is_fault(kind) => {
             let label = fault_label(kind);
             ("fault starts", format!("fault {detail}: {label}"))
         }

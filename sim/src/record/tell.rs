@@ -5,7 +5,7 @@ use quorate_proto::raftpb::MessageType;
 
 use super::notes::note;
 use super::{Entries, Message, Moment, Record, What, words};
-use crate::cause::fault_label;
+use crate::labels::fault_label;
 
 /// So many entries are told one by one.
 const ENTRIES_MAX: usize = 8;

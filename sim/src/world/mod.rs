@@ -42,12 +42,11 @@ mod workload;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::BuildHasherDefault;
-use std::sync::OnceLock;
 
 use quorate_core::boundary::{Input, Output};
 use quorate_core::checkpoint::{MemberRecord, SharedJob};
 use quorate_core::lease;
-use quorate_core::member::{cluster_id, member_id};
+use quorate_core::member::cluster_id;
 use quorate_core::policy::Policies;
 use quorate_core::types::{ClusterId, MemberId, Revision};
 
@@ -63,6 +62,8 @@ use crate::check::snapshot;
 use crate::check::state::Hashes;
 use crate::check::{Facts, Violation};
 use crate::decisions;
+use crate::initial_members::initial_members;
+pub(crate) use crate::initial_members::name;
 use crate::load::{Load, Work};
 use crate::model::Model;
 use crate::names::NameHasher;
@@ -241,7 +242,7 @@ enum Doing {
 impl World {
     /// The run of a seed with these options, before its first event.
     pub fn new(seed: u64, options: Options, verbose: bool) -> Self {
-        let founders = founders(options.members);
+        let founders = initial_members(options.members);
         let ids: Vec<_> = founders.iter().map(|member| member.id).collect();
         let ttl_min = lease::Config::new(options.tick, options.election_ticks, false).ttl_min;
         let notes_leases = Stream::new(seed, Purpose::Options, 2).chance(500_000);
@@ -532,34 +533,6 @@ impl World {
             .filter(leads)
             .map(|(member, _)| *member)
     }
-}
-
-/// A member as people call it, for lines of the trace.
-pub(crate) fn name(member: MemberId) -> String {
-    /// More than any run has.
-    const NUMBERS: u64 = 20;
-    static NAMES: OnceLock<BTreeMap<MemberId, String>> = OnceLock::new();
-    let names = NAMES.get_or_init(|| {
-        let members = founders(NUMBERS).into_iter();
-        members.map(|member| (member.id, member.name)).collect()
-    });
-    // One that came later has an id that depends on when.
-    let known = names.get(&member).cloned();
-    known.unwrap_or_else(|| format!("{:04x}", member.0 >> 48))
-}
-
-fn founders(count: u64) -> Vec<MemberRecord> {
-    let founder = |number: u64| {
-        let peer_urls = vec![format!("http://10.0.0.{number}:2380")];
-        MemberRecord {
-            id: member_id(&peer_urls, "simulation", None),
-            peer_urls,
-            name: format!("m{number}"),
-            client_urls: Vec::new(),
-            is_learner: false,
-        }
-    };
-    (1..=count).map(founder).collect()
 }
 
 /// How leases are judged: more closely where notes of what is left are all that a new leader needs.

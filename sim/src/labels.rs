@@ -1,0 +1,49 @@
+//! Plain names for the kinds of faults. Scenario files and JSON output use the kind itself.
+
+/// The kind, its plain name, and the preposition before its target.
+const LABELS: &[(&str, &str, &str)] = &[
+    ("crash", "crash", "of"),
+    ("power-loss", "power loss", "on"),
+    ("power-loss-all", "cluster-wide power loss", "on"),
+    ("rolling-restart", "rolling restart", "of"),
+    ("fuse", "power loss during disk I/O", "on"),
+    ("failed-sync", "failed fsync", "on"),
+    ("full-disk", "full disk", "on"),
+    ("slow-disk", "slow disk", "on"),
+    ("stalled-disk", "stalled disk", "on"),
+    ("rot", "bit rot", "on"),
+    ("altered-data", "silent data corruption", "on"),
+    ("lost-quorum", "quorum-loss recovery drill", "on"),
+    ("lost-write", "lost disk write", "on"),
+    ("misdirected-write", "misdirected disk write", "on"),
+    ("pause", "process pause", "on"),
+    ("suspend", "machine suspend", "on"),
+    ("partition", "network partition", "around"),
+    ("flap", "flapping network partition", "around"),
+    ("slow-links", "high network latency", "on"),
+    ("lossy-links", "packet loss", "on"),
+    ("narrow-links", "low network bandwidth", "on"),
+    ("reset", "connection reset", "on"),
+    ("clock-rate", "clock drift", "on"),
+    ("wall-jump", "wall clock jump", "on"),
+    ("transfer", "leadership transfer", "targeting"),
+    ("lost-disk", "permanent disk loss", "on"),
+    ("replace-member", "member replacement", "targeting"),
+    ("update-urls", "peer URL change", "on"),
+];
+
+/// The plain name of a kind of fault, and the preposition before its target.
+pub(crate) fn row(kind: &str) -> (&str, &'static str) {
+    let row = LABELS.iter().find(|(known, ..)| *known == kind);
+    row.map_or((kind, "on"), |(_, label, word)| (*label, *word))
+}
+
+/// The plain name of a kind of fault, such as "bit rot" for `rot`. Other text is returned as it is.
+pub fn fault_label(kind: &str) -> &str {
+    row(kind).0
+}
+
+/// Whether `kind` names a kind of fault.
+pub(crate) fn is_fault(kind: &str) -> bool {
+    LABELS.iter().any(|(known, ..)| *known == kind)
+}
