@@ -6,7 +6,7 @@ cd "$(dirname "$0")/.."
 
 source ci/browser.sh
 # As for the tests before: another choice of features would build half of all crates anew.
-cargo test --quiet --no-run
+cargo test-slow --quiet --no-run
 TARGET_DIR=${CARGO_TARGET_DIR:-$PWD/target}/debug
 export TARGET_DIR
 
