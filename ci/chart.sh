@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Tests the Helm chart: renders it for every value of its schema and runs the pods as local processes.
-# Installs helm from conda-forge if it is missing. Uses the binaries that `cargo test` has built.
+# Installs helm from conda-forge if it is missing. Uses the binaries that `cargo test-slow` has built.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 

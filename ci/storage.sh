@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # The storage tests on ext4, tmpfs and overlayfs, then members on mount points and on a full disk.
-# Run it after `cargo test`, whose binaries it reuses. Mounts are made in a private namespace.
+# Run it after `cargo test-slow`, whose binaries it reuses. Mounts are made in a private namespace.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
