@@ -18,7 +18,7 @@ use quorate_sim::shrink::{Failing, Shrinker, run_case};
 use super::failures::Failed;
 use super::{say, stop};
 use crate::explain::explain;
-use crate::output::number;
+use crate::output::count;
 use crate::subject::Subject;
 
 /// How often progress is shown.
@@ -101,16 +101,12 @@ pub(super) fn print_paths(folder: &Path) {
 
 /// How much smaller the run of `seed` has become.
 pub(super) fn describe_minimized(seed: &str, events_before: u64, small: &Failing) -> String {
-    let (before, after) = (number(events_before), number(small.events));
+    let (before, after) = (count(events_before, "event"), count(small.events, "event"));
     let own = small.case.seed;
     if small.events >= events_before {
-        return format!(
-            "no run shorter than {seed} ({before} events) was found within the time limit"
-        );
+        return format!("no run shorter than {seed} ({before}) was found within the time limit");
     }
-    format!(
-        "from {seed} ({before} events) to {after} events; the minimized scenario fails with seed {own}"
-    )
+    format!("from {seed} ({before}) to {after}; the minimized scenario fails with seed {own}")
 }
 
 /// The headline of a minimized run that was written to `file` but not analyzed.
