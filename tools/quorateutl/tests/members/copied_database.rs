@@ -169,6 +169,8 @@ async fn the_wal_is_found_if_snap_is_a_link_and_reported_if_it_is_stale() {
 
     let stale = std::fs::read(first_segment(&member)).unwrap();
     member.start();
+    // Without a write, the member may stop before its checkpoint passes the end of the stale WAL.
+    put(&member, "k-newest").await;
     assert!(member.terminate().success());
     std::fs::write(first_segment(&member), stale).unwrap();
     let (log, _) = restore_alone(&checkpoint(&member), &[]).await;
