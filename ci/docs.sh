@@ -38,7 +38,8 @@ check_command() {
     [ -n "$command" ] || return 0
     local status=0 output=$work/output.$((++checked)) actual pattern
     eval "$command" >"$output" 2>&1 </dev/null || status=$?
-    actual=$(<"$output")
+    # The shell reports a killed background job at an unpredictable moment.
+    actual=$(sed -E '/^ci\/docs.sh: line [0-9]+: +[0-9]+ Killed/d' "$output")
     expected=$(printf '%s' "$expected")
     pattern=$(sed -E 's/[][*?\\()|+@!]/\\&/g; s/\.\.\./*/g' <<<"$expected")
     # A line of only `...` also matches no line at all.

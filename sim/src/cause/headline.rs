@@ -124,9 +124,9 @@ fn not_analyzed(record: &Record) -> String {
         }
     }
     match kinds.is_empty() {
-        true => "unknown, because the run was not minimized".to_owned(),
+        true => "unknown, because this run was not analyzed".to_owned(),
         false => format!(
-            "unknown, because the run was not minimized (injected before the failure: {})",
+            "unknown, because this run was not analyzed (injected before the failure: {})",
             kinds.join(", ")
         ),
     }
