@@ -1,4 +1,4 @@
-//! What holds for the whole workspace: dependencies between crates, build profiles and the length of files.
+//! Checks the whole workspace: dependencies between crates, build profiles and the length of files.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

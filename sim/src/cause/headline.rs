@@ -22,7 +22,7 @@ const UNTESTED: &str = "Also enabled, and possibly needed";
 pub struct Headline {
     /// The usual name of the anomaly, and the id of the violated property.
     pub anomaly: String,
-    /// What the checker observed.
+    /// The observation that violates the property.
     pub evidence: String,
     /// The faults that the failure needs, or a note that they were not analyzed.
     pub faults: String,
