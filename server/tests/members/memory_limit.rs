@@ -121,9 +121,8 @@ fn a_failed_allocation_is_logged() {
     let _streams: Vec<_> = (0..100).map_while(send).collect();
     let (status, log) = member.wait_exit();
     assert_eq!(status.signal(), Some(libc::SIGABRT));
-    let last = log.lines().next_back().unwrap();
-    assert!(
-        last.contains(r#""level":"fatal""#) && last.contains("out of memory"),
-        "{log}"
-    );
+    // Other threads can still log between this line and the abort.
+    let is_report =
+        |line: &str| line.contains(r#""level":"fatal""#) && line.contains("out of memory");
+    assert!(log.lines().any(is_report), "{log}");
 }
