@@ -7,7 +7,7 @@ use quorate_core::types::MemberId;
 use crate::initial_members::name;
 use crate::labels::{fault_label, is_fault};
 
-/// What happened and its details, which may be empty. An unknown kind is returned as it is.
+/// Returns a description and optional details. An unknown kind is returned unchanged.
 pub(crate) fn note(kind: &'static str, detail: u64) -> (&'static str, String) {
     let plain = |what| (what, String::new());
     // Tiers that do not know the detail pass 0.
