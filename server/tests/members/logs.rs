@@ -80,8 +80,13 @@ fn a_log_for_people_and_a_level_reach_every_output() {
     let mut member = Member::cluster(1).remove(0).with(&level).with(&[&outputs]);
     member.start();
     assert!(member.terminate().success());
-    let lines = text(&one);
-    assert_eq!(lines, text(&two));
+    // A background thread may log while the process exits, and such a line can miss an output.
+    let (lines, others) = (text(&one), text(&two));
+    assert!(
+        lines.starts_with(&others) || others.starts_with(&lines),
+        "{lines}\n{others}"
+    );
+    assert!(others.contains("\tready to serve client requests\n"));
     let ready = lines
         .lines()
         .find(|line| line.ends_with("\tready to serve client requests"))

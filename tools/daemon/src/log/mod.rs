@@ -24,7 +24,7 @@ mod whole_lines;
 
 use std::io::{self, Write as _};
 use std::sync::mpsc::{self, Sender};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use tracing::span::{Attributes, Id, Record};
@@ -123,6 +123,8 @@ struct Logger {
     fatal_only: bool,
     console: bool,
     queues: Vec<Arc<Queue>>,
+    /// Held while a line is queued, so that all outputs get the lines in the same order.
+    order: Mutex<()>,
     /// See [`captured`].
     captured: Option<Sender<String>>,
 }
@@ -154,6 +156,7 @@ impl Logger {
             fatal_only,
             console: config.console,
             queues: Vec::new(),
+            order: Mutex::new(()),
             captured: None,
         }
     }
@@ -207,9 +210,11 @@ impl Subscriber for Logger {
 
     fn event(&self, event: &Event<'_>) {
         let line = line::format(event, &line::timestamp(), self.console);
+        let order = self.order.lock().unwrap_or_else(PoisonError::into_inner);
         for queue in &self.queues {
             queue.push(line.clone());
         }
+        drop(order);
         if line.is_fatal() {
             flush_queues(&self.queues);
         }
@@ -307,6 +312,35 @@ mod tests {
         assert_eq!(at(LogLevel::Warn), ["library warn", "error", "fatal"]);
         assert_eq!(at(LogLevel::Error), ["error", "fatal"]);
         assert_eq!(at(LogLevel::Fatal), ["fatal"]);
+    }
+
+    #[test]
+    fn outputs_get_the_lines_of_concurrent_threads_in_the_same_order() {
+        let directory = tempfile::tempdir().unwrap();
+        let paths = ["one", "two"].map(|name| directory.path().join(name));
+        let config = LogConfig {
+            outputs: paths.clone().map(LogOutput::File).into(),
+            ..LogConfig::default()
+        };
+        let logger = tracing::Dispatch::new(Logger::open(&config).unwrap());
+        std::thread::scope(|scope| {
+            for thread in 0..8 {
+                let log = move || (0..1000).for_each(|line| tracing::info!(thread, line));
+                let logger = &logger;
+                scope.spawn(move || tracing::dispatcher::with_default(logger, log));
+            }
+        });
+        logger
+            .downcast_ref::<Logger>()
+            .unwrap()
+            .queues
+            .iter()
+            .for_each(|queue| {
+                queue.wait_until_written(Instant::now() + Duration::from_secs(600));
+            });
+        let [one, two] = paths.map(|path| std::fs::read_to_string(path).unwrap());
+        assert_eq!(one.lines().count(), 8000);
+        assert!(one == two);
     }
 
     #[test]
