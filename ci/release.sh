@@ -106,7 +106,7 @@ else
         case $program in
             quorate) folder=server ;;
             quoratectl) folder=ctl ;;
-            quorateutl) folder=tools/quorateutl ;;
+            quorateutl) folder=utl ;;
         esac
         mv "$folder/release-crates.json" "$output/$program.cdx.json"
         release crates "$stage/$program" "$output/$program.cdx.json"

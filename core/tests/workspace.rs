@@ -12,7 +12,7 @@ fn root() -> PathBuf {
 
 /// `server -> proxy -> net -> core -> proto`, `sim -> core`, `ctl -> net`, `bench -> net`; over `sim` the clients of its
 /// worlds with sockets, over these the simulated servers (`sim/shell`) and the real processes (`sim/real`), which
-/// `bench` drives, too. A lower crate may be used directly, and command lines all use `tools/etcd-cli`. The server is seen
+/// `bench` drives, too. A lower crate may be used directly, and command lines all use `lib/etcd-cli`. The server is seen
 /// by the simulator's shell tier, and by `quorateutl`, which has its disk and its configuration.
 #[test]
 fn dependencies_point_down() {

@@ -3,19 +3,19 @@
 
 mod automatic;
 mod backup;
-#[path = "../../../../server/tests/members/cluster.rs"]
+#[path = "../../../server/tests/members/cluster.rs"]
 mod cluster;
 mod copied_database;
 mod directories;
-#[path = "../../../../server/tests/members/log_entries.rs"]
+#[path = "../../../server/tests/members/log_entries.rs"]
 mod log_entries;
-#[path = "../../../../server/tests/members/ports.rs"]
+#[path = "../../../server/tests/members/ports.rs"]
 mod ports;
-#[path = "../../../../server/tests/members/process.rs"]
+#[path = "../../../server/tests/members/process.rs"]
 mod process;
 mod recover;
 mod skip_entry;
-#[path = "../../../../server/tests/members/support.rs"]
+#[path = "../../../server/tests/members/support.rs"]
 #[expect(dead_code, reason = "the server's tests want more of it")]
 mod support;
 
