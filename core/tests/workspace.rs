@@ -300,3 +300,13 @@ fn crates_hold_the_files_that_they_are_built_from() {
     }
     assert!(checked > 5, "only {checked} files are included");
 }
+
+/// Each crate has its own copy, because a packaged crate contains only its own directory.
+#[test]
+fn the_console_and_the_html_report_have_the_same_stylesheet() {
+    let read = |path: &str| std::fs::read_to_string(root().join(path)).unwrap();
+    assert_eq!(
+        read("ctl/src/console/look.css"),
+        read("sim/src/page/look.css")
+    );
+}
