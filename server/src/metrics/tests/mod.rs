@@ -25,7 +25,7 @@ fn real() -> BTreeMap<String, Shape> {
             .map(str::to_owned)
             .collect()
     };
-    include_str!("etcd-3.7.4.txt")
+    include_str!("../etcd-3.7.4.txt")
         .lines()
         .filter(|line| !line.starts_with('#'))
         .map(|line| {
@@ -177,7 +177,7 @@ fn every_family_has_the_type_labels_and_buckets_of_etcds() {
 
 #[test]
 fn the_documentation_names_exactly_the_metrics_that_are_absent() {
-    let documentation = include_str!("../../../docs/reference/compatibility.md");
+    let documentation = include_str!("../../../../docs/reference/compatibility.md");
     let section = { documentation.split("## Metrics").nth(1) }.expect("there is such a section");
     let (real, shown) = (real(), shown_families());
     let mut absent = BTreeSet::new();

@@ -316,5 +316,4 @@ fn take_sized(buffer: &mut BytesMut, offset: usize) -> Result<Option<bytes::Byte
 }
 
 #[cfg(test)]
-#[path = "codec_tests.rs"]
 mod tests;

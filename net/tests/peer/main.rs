@@ -1,0 +1,7 @@
+//! Tests of the peer transport over real TCP, including connections from unknown peers.
+
+mod fixed_node;
+mod links;
+mod member;
+mod port;
+mod unknown_peers;
