@@ -52,7 +52,7 @@ fn main() -> Result<(), Box<dyn Error>> {
             }
         }
     }
-    fs::write(out.join("fields.rs"), fields(&descriptors)?)?;
+    fs::write(out.join("fields.rs"), generate_field_impls(&descriptors)?)?;
     prost_build::Config::new()
         .bytes(["."])
         .compile_fds(descriptors)?;
@@ -60,7 +60,7 @@ fn main() -> Result<(), Box<dyn Error>> {
 }
 
 /// One implementation of `read::Fields` for each message.
-fn fields(descriptors: &FileDescriptorSet) -> Result<String, fmt::Error> {
+fn generate_field_impls(descriptors: &FileDescriptorSet) -> Result<String, fmt::Error> {
     let mut code = String::new();
     for file in &descriptors.file {
         for message in &file.message_type {
@@ -81,7 +81,7 @@ fn write_message(code: &mut String, path: &str, message: &DescriptorProto) -> fm
     if !message.field.is_empty() {
         writeln!(code, "fn wire(tag: u32) -> Wire {{ match tag {{")?;
         for field in &message.field {
-            writeln!(code, "{} => Wire::{},", field.number(), wire(field))?;
+            writeln!(code, "{} => Wire::{},", field.number(), wire_kind(field))?;
         }
         writeln!(code, "_ => Wire::Unknown, }} }}")?;
     }
@@ -101,7 +101,7 @@ fn write_message(code: &mut String, path: &str, message: &DescriptorProto) -> fm
                 code,
                 "{} => {},",
                 field.number(),
-                merge(path, message, field)
+                merge_expression(path, message, field)
             )?;
         }
         writeln!(code, "_ => Err(Trouble::Malformed), }} }}")?;
@@ -110,7 +110,7 @@ fn write_message(code: &mut String, path: &str, message: &DescriptorProto) -> fm
 }
 
 /// What stands on the wire for a field.
-fn wire(field: &FieldDescriptorProto) -> &'static str {
+fn wire_kind(field: &FieldDescriptorProto) -> &'static str {
     let is_list = field.label() == Label::Repeated;
     match field.r#type() {
         Type::Message => "Message",
@@ -126,15 +126,15 @@ fn wire(field: &FieldDescriptorProto) -> &'static str {
 }
 
 /// The code that merges a field of a message type.
-fn merge(path: &str, message: &DescriptorProto, field: &FieldDescriptorProto) -> String {
-    let name = snake(field.name());
+fn merge_expression(path: &str, message: &DescriptorProto, field: &FieldDescriptorProto) -> String {
+    let name = snake_case(field.name());
     if let Some(oneof) = field.oneof_index {
         let oneof = message.oneof_decl[oneof as usize].name();
         let variant = format!(
             "{path}::{}::{}::{}",
-            snake(message.name()),
-            camel(oneof),
-            camel(&name)
+            snake_case(message.name()),
+            camel_case(oneof),
+            camel_case(&name)
         );
         return format!(
             "{{ if !matches!(self.{oneof}, Some({variant}(_))) {{ self.{oneof} = Some({variant}(Default::default())); }} \
@@ -151,19 +151,19 @@ fn merge(path: &str, message: &DescriptorProto, field: &FieldDescriptorProto) ->
 }
 
 /// `RequestOp` to `request_op`, as prost names fields, and the module of a message's types.
-fn snake(name: &str) -> String {
-    let mut snake = String::new();
+fn snake_case(name: &str) -> String {
+    let mut snake_case = String::new();
     for letter in name.chars() {
-        if letter.is_uppercase() && !snake.is_empty() {
-            snake.push('_');
+        if letter.is_uppercase() && !snake_case.is_empty() {
+            snake_case.push('_');
         }
-        snake.extend(letter.to_lowercase());
+        snake_case.extend(letter.to_lowercase());
     }
-    snake
+    snake_case
 }
 
 /// `request_txn` to `RequestTxn`.
-fn camel(name: &str) -> String {
+fn camel_case(name: &str) -> String {
     let mut words = String::new();
     for word in name.split('_') {
         let mut letters = word.chars();
@@ -176,9 +176,13 @@ fn camel(name: &str) -> String {
 /// `HashKVRequest` to `HashKvRequest`, as prost names types.
 fn type_name(name: &str) -> String {
     let letters: Vec<char> = name.chars().collect();
-    let is_capital = |at: usize| letters.get(at).is_some_and(|letter| !letter.is_lowercase());
-    let spell = |(at, letter): (usize, &char)| {
-        if at > 0 && is_capital(at - 1) && is_capital(at + 1) {
+    let is_capital = |index: usize| {
+        letters
+            .get(index)
+            .is_some_and(|letter| !letter.is_lowercase())
+    };
+    let spell = |(index, letter): (usize, &char)| {
+        if index > 0 && is_capital(index - 1) && is_capital(index + 1) {
             letter.to_ascii_lowercase()
         } else {
             *letter

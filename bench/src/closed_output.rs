@@ -7,27 +7,27 @@ use std::panic::{self, AssertUnwindSafe};
 use std::process::ExitCode;
 
 /// How shells show it.
-const OF_SIGPIPE: u8 = 128 + 13;
+const SIGPIPE_EXIT_CODE: u8 = 128 + 13;
 
 /// Runs the program.
-pub(crate) fn end_quietly(program: impl FnOnce() -> ExitCode) -> ExitCode {
-    let usual = panic::take_hook();
+pub(crate) fn exit_quietly_on_broken_pipe(main: impl FnOnce() -> ExitCode) -> ExitCode {
+    let default_hook = panic::take_hook();
     panic::set_hook(Box::new(move |panic| {
         if !is_closed_output(panic.payload()) {
-            usual(panic);
+            default_hook(panic);
         }
     }));
-    match panic::catch_unwind(AssertUnwindSafe(program)) {
+    match panic::catch_unwind(AssertUnwindSafe(main)) {
         Ok(code) => code,
-        Err(panic) if is_closed_output(&*panic) => ExitCode::from(OF_SIGPIPE),
+        Err(panic) if is_closed_output(&*panic) => ExitCode::from(SIGPIPE_EXIT_CODE),
         Err(panic) => panic::resume_unwind(panic),
     }
 }
 
 /// Whether it is `println!` that has panicked, since its pipe is closed.
 fn is_closed_output(panic: &(dyn Any + Send)) -> bool {
-    let words = panic.downcast_ref::<String>();
-    words.is_some_and(|words| {
-        words.starts_with("failed printing to stdout") && words.contains("Broken pipe")
+    let message = panic.downcast_ref::<String>();
+    message.is_some_and(|message| {
+        message.starts_with("failed printing to stdout") && message.contains("Broken pipe")
     })
 }

@@ -7,7 +7,7 @@ use quorate_net::tls::self_signed;
 use rand::RngExt;
 
 use quorate_sim_real::process::Process;
-use quorate_sim_real::server::Seat;
+use quorate_sim_real::server::MemberFlags;
 
 /// A cluster of real processes on this machine.
 pub(crate) struct Cluster {
@@ -22,7 +22,7 @@ struct Member {
 }
 
 /// What makes a member's command line.
-struct Place<'a> {
+struct LaunchConfig<'a> {
     binary: &'a Path,
     directory: &'a Path,
     extra: &'a [String],
@@ -32,24 +32,24 @@ struct Place<'a> {
 
 impl Member {
     fn new(
-        place: &Place<'_>,
+        config: &LaunchConfig<'_>,
         name: String,
         peer_url: String,
         client_url: String,
         initial_cluster: &str,
     ) -> Self {
-        let data = place.directory.join(&name);
-        let seat = Seat {
+        let data = config.directory.join(&name);
+        let member_config = MemberFlags {
             name: &name,
             data: &data,
             peer_url: &peer_url,
             client_url: &client_url,
             token: "kill-test",
         };
-        let mut arguments = seat.arguments(initial_cluster, place.state);
-        arguments.extend_from_slice(place.extra);
-        let log = place.directory.join(format!("{name}.log"));
-        let command = vec![place.binary.to_string_lossy().into_owned()];
+        let mut arguments = member_config.arguments(initial_cluster, config.state);
+        arguments.extend_from_slice(config.extra);
+        let log = config.directory.join(format!("{name}.log"));
+        let command = vec![config.binary.to_string_lossy().into_owned()];
         Self {
             name,
             peer_url,
@@ -75,7 +75,7 @@ impl Cluster {
             .enumerate()
             .map(|(number, name)| format!("{name}={}", url(ports[2 * number])))
             .collect();
-        let place = Place {
+        let config = LaunchConfig {
             binary,
             directory,
             extra,
@@ -84,7 +84,7 @@ impl Cluster {
         let members = names.into_iter().zip(ports.chunks(2));
         let members = members.map(|(name, ports)| {
             let (peer, client) = (url(ports[0]), url(ports[1]));
-            Member::new(&place, name, peer, client, &initial.join(","))
+            Member::new(&config, name, peer, client, &initial.join(","))
         });
         Ok(Self {
             members: members.collect(),
@@ -92,9 +92,9 @@ impl Cluster {
     }
 
     /// Has all members run by a command from their next start on.
-    pub(crate) fn run_by(&mut self, command: &[String]) {
+    pub(crate) fn set_wrapper(&mut self, command: &[String]) {
         for member in &mut self.members {
-            member.process.run_by(command);
+            member.process.wrap_with(command);
         }
     }
 
@@ -122,7 +122,7 @@ impl Cluster {
     }
 
     /// One more place, of a member that has been added under this peer URL. Not yet started.
-    pub(crate) fn join(
+    pub(crate) fn add_member(
         &mut self,
         binary: &Path,
         directory: &Path,
@@ -136,7 +136,7 @@ impl Cluster {
             .map(|member| format!("{}={}", member.name, member.peer_url))
             .collect();
         initial.push(format!("{name}={peer_url}"));
-        let place = Place {
+        let config = LaunchConfig {
             binary,
             directory,
             extra,
@@ -144,13 +144,13 @@ impl Cluster {
         };
         let client_url = format!("http://127.0.0.1:{}", free_ports(1)?[0]);
         let initial = initial.join(",");
-        let member = Member::new(&place, name, peer_url.to_owned(), client_url, &initial);
+        let member = Member::new(&config, name, peer_url.to_owned(), client_url, &initial);
         self.members.push(member);
         Ok(number)
     }
 
     /// The last place is given up, its process killed.
-    pub(crate) fn leave(&mut self) {
+    pub(crate) fn remove_last_member(&mut self) {
         self.members.pop();
     }
 
@@ -186,10 +186,10 @@ impl Cluster {
     }
 
     /// A member that ended without being killed: its number and the end of its log.
-    pub(crate) fn died(&mut self) -> Option<(usize, String)> {
+    pub(crate) fn exited_member(&mut self) -> Option<(usize, String)> {
         let mut members = self.members.iter_mut().enumerate();
         members.find_map(|(number, member)| {
-            member.process.ended()?;
+            member.process.exit_status()?;
             Some((number, member.process.last_lines()))
         })
     }

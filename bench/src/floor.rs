@@ -17,16 +17,16 @@ use clap::Args;
 use crate::compare::process::thread_cpu_seconds;
 use crate::kubernetes::Spread;
 use crate::quantile::quantile_ms;
-use crate::stops::Stops;
+use crate::stalls::Stalls;
 
 /// As long as the heartbeat of a node.
 const REQUEST_BYTES: usize = 300;
 /// As many as the API servers of `kubernetes`.
 const WATCHERS: usize = 3;
 /// The file is written round and round.
-const LOG_BYTES: u64 = 4 << 20;
+const WAL_BYTES: u64 = 4 << 20;
 
-const FIGURES: [&str; 7] = [
+const LABELS: [&str; 7] = [
     "write and fsync: median latency, ms",
     "minimal put: median latency, ms",
     "minimal put: multiple of the fsync latency",
@@ -54,52 +54,55 @@ pub(crate) struct Options {
 pub(crate) fn run(options: &Options) -> Result<bool, String> {
     let directory = options.directory.clone().unwrap_or_else(std::env::temp_dir);
     let fail = |error: io::Error| format!("{}: {error}", directory.display());
-    let mut log = Log::create(&directory).map_err(fail)?;
+    let mut wal = Wal::create(&directory).map_err(fail)?;
     let mut rounds = Vec::new();
     for number in 1..=options.rounds {
         eprintln!("round {number} of {}", options.rounds);
         let time = Duration::from_millis(options.milliseconds);
-        rounds.push(round(&mut log, time).map_err(fail)?);
+        rounds.push(round(&mut wal, time).map_err(fail)?);
     }
     println!("| measurement | median (min to max) |\n|---|--:|");
-    for (number, what) in FIGURES.iter().enumerate() {
+    for (number, label) in LABELS.iter().enumerate() {
         let spread = Spread::of(rounds.iter().map(|round| round[number]).collect());
-        println!("| {what} | {} |", spread.text());
+        println!("| {label} | {} |", spread.text());
     }
     Ok(true)
 }
 
-fn round(log: &mut Log, time: Duration) -> io::Result<[f64; FIGURES.len()]> {
-    let syncs = repeat(time, None, || log.append(&[1; REQUEST_BYTES]))?;
+fn round(wal: &mut Wal, time: Duration) -> io::Result<[f64; LABELS.len()]> {
+    let syncs = repeat(time, None, || wal.append(&[1; REQUEST_BYTES]))?;
     let sync = quantile_ms(syncs.into_iter(), 0.5);
-    let (puts, _) = put(log, time, None, 0)?;
+    let (puts, _) = put(wal, time, None, 0)?;
     let put_ms = quantile_ms(puts.into_iter(), 0.5);
-    let (few, _) = put(log, time, Some(500), WATCHERS)?;
-    let (_, cores) = put(log, time, Some(1_500), WATCHERS)?;
-    let began = Instant::now();
-    let stops = stops_while_busy(time);
+    let (paced, _) = put(wal, time, Some(500), WATCHERS)?;
+    let (_, cores) = put(wal, time, Some(1_500), WATCHERS)?;
+    let started = Instant::now();
+    let stalls = stalls_under_cpu_load(time);
     Ok([
         sync,
         put_ms,
         put_ms / sync,
-        quantile_ms(few.into_iter(), 0.99),
+        quantile_ms(paced.into_iter(), 0.99),
         cores,
-        100.0 * stops.during(&(began..began + time)).div_duration_f64(time),
-        stops.longest().as_secs_f64() * 1e3,
+        100.0
+            * stalls
+                .during(&(started..started + time))
+                .div_duration_f64(time),
+        stalls.longest().as_secs_f64() * 1e3,
     ])
 }
 
 /// A file that was filled with zeros, as a segment of the log is.
-struct Log {
+struct Wal {
     file: File,
     written: u64,
 }
 
-impl Log {
+impl Wal {
     fn create(directory: &Path) -> io::Result<Self> {
         let mut file = tempfile::tempfile_in(directory)?;
         // A block at a time: a sync writes as much as the system's cache holds in one piece.
-        for _ in 0..=LOG_BYTES / 4096 {
+        for _ in 0..=WAL_BYTES / 4096 {
             file.write_all(&[0; 4096])?;
         }
         file.sync_all()?;
@@ -107,7 +110,7 @@ impl Log {
     }
 
     fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.file.write_all_at(bytes, self.written % LOG_BYTES)?;
+        self.file.write_all_at(bytes, self.written % WAL_BYTES)?;
         self.written += bytes.len() as u64;
         self.file.sync_data()
     }
@@ -125,28 +128,28 @@ fn repeat(
             let due = Duration::from_secs(times.len() as u64) / per_second;
             thread::sleep(due.saturating_sub(first.elapsed()));
         }
-        let began = Instant::now();
+        let started = Instant::now();
         work()?;
-        times.push(began.elapsed());
+        times.push(started.elapsed());
     }
     Ok(times)
 }
 
 /// How long each put took, and how many cores the server did.
 fn put(
-    log: &mut Log,
+    wal: &mut Wal,
     time: Duration,
     per_second: Option<u32>,
     watchers: usize,
 ) -> io::Result<(Vec<Duration>, f64)> {
-    let (mut client, served) = connection()?;
-    let watches = (0..watchers).map(|_| connection());
+    let (mut client, accepted) = socket_pair()?;
+    let watches = (0..watchers).map(|_| socket_pair());
     let (watchers, watched): (Vec<_>, _) = watches.collect::<io::Result<(_, Vec<_>)>>()?;
     thread::scope(|scope| {
         for mut watcher in watchers {
             scope.spawn(move || io::copy(&mut watcher, &mut io::sink()));
         }
-        let server = scope.spawn(|| serve(log, served, watched));
+        let server = scope.spawn(|| serve(wal, accepted, watched));
         let mut bytes = [1; REQUEST_BYTES];
         let times = repeat(time, per_second, move || {
             client.write_all(&bytes)?;
@@ -158,43 +161,43 @@ fn put(
 }
 
 /// Both ends of a new one.
-fn connection() -> io::Result<(TcpStream, TcpStream)> {
+fn socket_pair() -> io::Result<(TcpStream, TcpStream)> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let client = TcpStream::connect(listener.local_addr()?)?;
-    let (served, _) = listener.accept()?;
+    let (accepted, _) = listener.accept()?;
     client.set_nodelay(true)?;
-    served.set_nodelay(true)?;
-    Ok((client, served))
+    accepted.set_nodelay(true)?;
+    Ok((client, accepted))
 }
 
 /// Until the client goes; gives how many cores that took.
-fn serve(log: &mut Log, mut client: TcpStream, watchers: Vec<TcpStream>) -> io::Result<f64> {
-    let (began, cpu) = (Instant::now(), thread_cpu_seconds());
+fn serve(wal: &mut Wal, mut client: TcpStream, watchers: Vec<TcpStream>) -> io::Result<f64> {
+    let (started, cpu) = (Instant::now(), thread_cpu_seconds());
     let mut bytes = [0; REQUEST_BYTES];
     loop {
         match client.read_exact(&mut bytes) {
             Err(error) if error.kind() == ErrorKind::UnexpectedEof => {
-                return Ok((thread_cpu_seconds() - cpu) / began.elapsed().as_secs_f64());
+                return Ok((thread_cpu_seconds() - cpu) / started.elapsed().as_secs_f64());
             }
             read => read?,
         }
-        log.append(&bytes)?;
+        wal.append(&bytes)?;
         for mut stream in std::iter::once(&client).chain(&watchers) {
             stream.write_all(&bytes)?;
         }
     }
 }
 
-fn stops_while_busy(time: Duration) -> Stops {
-    let (is_over, began) = (AtomicBool::new(false), Instant::now());
+fn stalls_under_cpu_load(time: Duration) -> Stalls {
+    let (is_done, started) = (AtomicBool::new(false), Instant::now());
     thread::scope(|scope| {
         for _ in 0..thread::available_parallelism().map_or(1, usize::from) {
             scope.spawn(|| {
-                while began.elapsed() < time {}
-                is_over.store(true, Ordering::Relaxed);
+                while started.elapsed() < time {}
+                is_done.store(true, Ordering::Relaxed);
             });
         }
-        Stops::watch(&is_over)
+        Stalls::record(&is_done)
     })
 }
 
@@ -203,13 +206,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_put_that_is_counted_was_written() {
-        let mut log = Log::create(&std::env::temp_dir()).expect("there is room");
+    fn every_counted_put_is_written_to_the_file() {
+        let mut wal = Wal::create(&std::env::temp_dir()).expect("there is room");
         let time = Duration::from_millis(20);
-        let (puts, _) = put(&mut log, time, Some(500), WATCHERS).expect("nothing fails");
+        let (puts, _) = put(&mut wal, time, Some(500), WATCHERS).expect("nothing fails");
         assert!((1..=11).contains(&puts.len()), "{}", puts.len());
         let mut bytes = vec![0; puts.len() * REQUEST_BYTES + 1];
-        log.file.read_exact_at(&mut bytes, 0).expect("it is long");
+        wal.file.read_exact_at(&mut bytes, 0).expect("it is long");
         assert_eq!(bytes.pop(), Some(0));
         assert!(bytes.iter().all(|byte| *byte == 1));
     }

@@ -14,8 +14,8 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-const FRAME_HEAD: usize = 9;
-const MESSAGE_HEAD: usize = 5;
+const FRAME_HEADER_BYTES: usize = 9;
+const MESSAGE_HEADER_BYTES: usize = 5;
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
 const RST_STREAM: u8 = 3;
@@ -34,13 +34,13 @@ const FRAME_MAX: usize = 1 << 14;
 /// The largest window there is. Each stream gets it once; one that is alone gets it back and may bring more.
 const WINDOW_MAX: u32 = (1 << 31) - 1;
 /// What a server takes on a connection before it has said more.
-const WINDOW_FIRST: u32 = 65_535;
+const DEFAULT_WINDOW: u32 = 65_535;
 /// Windows are given back in steps of this size.
 const WINDOW_STEP: u32 = 1 << 29;
 /// Stream numbers end here; a run is shorter.
 const STREAM_MAX: u32 = (1 << 31) - 2;
 /// No answer takes longer.
-const PATIENCE: Duration = Duration::from_secs(30);
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The header block of a method's calls.
 pub(crate) struct Method(Vec<u8>);
@@ -48,10 +48,10 @@ pub(crate) struct Method(Vec<u8>);
 /// What has come on a stream.
 pub(crate) struct Event {
     pub(crate) stream: u32,
-    pub(crate) what: What,
+    pub(crate) kind: EventKind,
 }
 
-pub(crate) enum What {
+pub(crate) enum EventKind {
     /// Empty on a connection that does not keep messages, and then once for each frame of it.
     Message(Bytes),
     End,
@@ -64,16 +64,16 @@ pub(crate) struct Connection {
     keeps_messages: bool,
     out: Vec<u8>,
     /// Room for a message.
-    message: Vec<u8>,
+    scratch: Vec<u8>,
     next_stream: u32,
     /// What the server still takes.
     send_window: i64,
     /// Messages that it does not take yet, with their streams and whether they are the last ones there.
-    waiting: VecDeque<(u32, Vec<u8>, bool)>,
+    blocked: VecDeque<(u32, Vec<u8>, bool)>,
     /// What was received since the window was last given back.
     received: u32,
     /// The stream that the last bytes came on, and how many in a row.
-    run: (u32, u32),
+    last_stream: (u32, u32),
     /// Messages of which a part has come, by stream.
     partial: HashMap<u32, Vec<u8>>,
     buffer: Vec<u8>,
@@ -85,23 +85,23 @@ impl Connection {
     pub(crate) fn open(address: &str, keeps_messages: bool) -> io::Result<Self> {
         let socket = TcpStream::connect(address)?;
         socket.set_nodelay(true)?;
-        socket.set_read_timeout(Some(PATIENCE))?;
+        socket.set_read_timeout(Some(READ_TIMEOUT))?;
         let mut connection = Self {
             socket,
             authority: address.to_owned(),
             keeps_messages,
             out: Vec::with_capacity(1 << 20),
-            message: Vec::new(),
+            scratch: Vec::new(),
             next_stream: 1,
-            send_window: i64::from(WINDOW_FIRST),
-            waiting: VecDeque::new(),
+            send_window: i64::from(DEFAULT_WINDOW),
+            blocked: VecDeque::new(),
             received: 0,
-            run: (0, 0),
+            last_stream: (0, 0),
             partial: HashMap::new(),
             buffer: vec![0; 1 << 18],
             filled: 0,
         };
-        connection.greet();
+        connection.send_preface();
         Ok(connection)
     }
 
@@ -125,7 +125,7 @@ impl Connection {
     }
 
     /// Begins a stream on which messages follow.
-    pub(crate) fn begin(&mut self, method: &Method) -> u32 {
+    pub(crate) fn open_stream(&mut self, method: &Method) -> u32 {
         let stream = self.next_stream;
         assert!(stream < STREAM_MAX, "a run opens fewer streams");
         self.next_stream += 2;
@@ -135,26 +135,26 @@ impl Connection {
 
     /// A call with a single request, which `encode` appends to what it is given.
     pub(crate) fn call(&mut self, method: &Method, encode: impl FnOnce(&mut Vec<u8>)) -> u32 {
-        let stream = self.begin(method);
+        let stream = self.open_stream(method);
         self.send(stream, encode, true);
         stream
     }
 
     /// Sends a message on a stream that was begun.
     pub(crate) fn send(&mut self, stream: u32, encode: impl FnOnce(&mut Vec<u8>), is_last: bool) {
-        let mut message = std::mem::take(&mut self.message);
+        let mut message = std::mem::take(&mut self.scratch);
         message.clear();
-        message.extend_from_slice(&[0; MESSAGE_HEAD]);
+        message.extend_from_slice(&[0; MESSAGE_HEADER_BYTES]);
         encode(&mut message);
-        let length = u32::try_from(message.len() - MESSAGE_HEAD).expect("a short message");
-        assert!(length < WINDOW_FIRST / 2, "any server takes it at once");
-        message[1..MESSAGE_HEAD].copy_from_slice(&length.to_be_bytes());
-        if self.waiting.is_empty() && self.has_window(&message) {
+        let length = u32::try_from(message.len() - MESSAGE_HEADER_BYTES).expect("a short message");
+        assert!(length < DEFAULT_WINDOW / 2, "any server takes it at once");
+        message[1..MESSAGE_HEADER_BYTES].copy_from_slice(&length.to_be_bytes());
+        if self.blocked.is_empty() && self.has_window(&message) {
             self.send_frames(stream, &message, is_last);
         } else {
-            self.waiting.push_back((stream, message.clone(), is_last));
+            self.blocked.push_back((stream, message.clone(), is_last));
         }
-        self.message = message;
+        self.scratch = message;
     }
 
     /// Gives a stream up.
@@ -164,12 +164,12 @@ impl Connection {
     }
 
     /// Whether another request would leave at once.
-    pub(crate) fn takes_more(&self) -> bool {
-        self.waiting.is_empty() && self.send_window > 1 << 14
+    pub(crate) fn has_capacity(&self) -> bool {
+        self.blocked.is_empty() && self.send_window > 1 << 14
     }
 
     /// Sends what is to be sent, and appends what has come. Waits for something until then, or as long as patience lasts.
-    pub(crate) fn turn(
+    pub(crate) fn exchange(
         &mut self,
         until: Option<Instant>,
         events: &mut Vec<Event>,
@@ -188,14 +188,14 @@ impl Connection {
         let count = match self.socket.read(&mut self.buffer[self.filled..]) {
             Ok(0) => return Err(io::Error::other("the server closed the connection")),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                let seconds = PATIENCE.as_secs();
+                let seconds = READ_TIMEOUT.as_secs();
                 return Err(io::Error::other(format!("no response for {seconds} s")));
             }
             outcome => outcome?,
         };
         self.filled += count;
         let buffer = std::mem::take(&mut self.buffer);
-        let consumed = self.take_frames(&buffer[..self.filled], events);
+        let consumed = self.parse_frames(&buffer[..self.filled], events);
         self.buffer = buffer;
         let consumed = consumed?;
         self.buffer.copy_within(consumed..self.filled, 0);
@@ -211,7 +211,7 @@ impl Connection {
         self.out.extend_from_slice(payload);
     }
 
-    fn greet(&mut self) {
+    fn send_preface(&mut self) {
         self.out.extend_from_slice(PREFACE);
         let mut settings = Vec::new();
         for (name, value) in [(1u16, 0u32), (2, 0), (4, WINDOW_MAX)] {
@@ -219,14 +219,14 @@ impl Connection {
             settings.extend_from_slice(&value.to_be_bytes());
         }
         self.frame(SETTINGS, 0, 0, &settings);
-        let more = WINDOW_MAX - WINDOW_FIRST;
+        let more = WINDOW_MAX - DEFAULT_WINDOW;
         self.frame(WINDOW_UPDATE, 0, 0, &more.to_be_bytes());
     }
 
-    fn send_waiting(&mut self) {
-        while let Some((stream, message, is_last)) = self.waiting.pop_front() {
+    fn send_blocked(&mut self) {
+        while let Some((stream, message, is_last)) = self.blocked.pop_front() {
             if !self.has_window(&message) {
-                self.waiting.push_front((stream, message, is_last));
+                self.blocked.push_front((stream, message, is_last));
                 return;
             }
             self.send_frames(stream, &message, is_last);
@@ -247,21 +247,23 @@ impl Connection {
     }
 
     /// Takes all whole frames; returns how many bytes they were.
-    fn take_frames(&mut self, bytes: &[u8], events: &mut Vec<Event>) -> io::Result<usize> {
+    fn parse_frames(&mut self, bytes: &[u8], events: &mut Vec<Event>) -> io::Result<usize> {
         let mut at = 0;
-        while let Some(head) = bytes.get(at..at + FRAME_HEAD) {
-            let length = u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize;
-            let Some(payload) = bytes.get(at + FRAME_HEAD..at + FRAME_HEAD + length) else {
+        while let Some(header) = bytes.get(at..at + FRAME_HEADER_BYTES) {
+            let length = u32::from_be_bytes([0, header[0], header[1], header[2]]) as usize;
+            let Some(payload) =
+                bytes.get(at + FRAME_HEADER_BYTES..at + FRAME_HEADER_BYTES + length)
+            else {
                 break;
             };
-            let stream = u32::from_be_bytes(head[5..9].try_into().expect("four bytes"));
-            self.take_frame(head[3], head[4], stream & WINDOW_MAX, payload, events)?;
-            at += FRAME_HEAD + length;
+            let stream = u32::from_be_bytes(header[5..9].try_into().expect("four bytes"));
+            self.on_frame(header[3], header[4], stream & WINDOW_MAX, payload, events)?;
+            at += FRAME_HEADER_BYTES + length;
         }
         Ok(at)
     }
 
-    fn take_frame(
+    fn on_frame(
         &mut self,
         kind: u8,
         flags: u8,
@@ -271,12 +273,15 @@ impl Connection {
     ) -> io::Result<()> {
         match kind {
             DATA => {
-                self.give_window_back(stream, u32::try_from(payload.len()).expect("a frame"));
+                self.replenish_window(stream, u32::try_from(payload.len()).expect("a frame"));
                 if self.keeps_messages {
-                    self.take_messages(stream, payload, events);
-                } else if payload.len() >= MESSAGE_HEAD {
-                    let what = What::Message(Bytes::new());
-                    events.push(Event { stream, what });
+                    self.reassemble_messages(stream, payload, events);
+                } else if payload.len() >= MESSAGE_HEADER_BYTES {
+                    let event_kind = EventKind::Message(Bytes::new());
+                    events.push(Event {
+                        stream,
+                        kind: event_kind,
+                    });
                 }
             }
             SETTINGS if flags & ACK == 0 => self.frame(SETTINGS, ACK, 0, &[]),
@@ -284,7 +289,7 @@ impl Connection {
             WINDOW_UPDATE if stream == 0 => {
                 let step = u32::from_be_bytes(payload.try_into().map_err(io::Error::other)?);
                 self.send_window += i64::from(step & WINDOW_MAX);
-                self.send_waiting();
+                self.send_blocked();
             }
             GOAWAY => return Err(io::Error::other("the server sent GOAWAY")),
             _ => {}
@@ -292,57 +297,64 @@ impl Connection {
         let ends = matches!(kind, DATA | HEADERS | CONTINUATION) && flags & END_STREAM != 0;
         if ends || kind == RST_STREAM {
             self.partial.remove(&stream);
-            let what = What::End;
-            events.push(Event { stream, what });
+            let event_kind = EventKind::End;
+            events.push(Event {
+                stream,
+                kind: event_kind,
+            });
         }
         Ok(())
     }
 
-    fn give_window_back(&mut self, stream: u32, received: u32) {
+    fn replenish_window(&mut self, stream: u32, received: u32) {
         self.received += received;
         if self.received >= WINDOW_STEP {
             let step = std::mem::take(&mut self.received);
             self.frame(WINDOW_UPDATE, 0, 0, &step.to_be_bytes());
         }
-        if self.run.0 != stream {
-            self.run = (stream, 0);
+        if self.last_stream.0 != stream {
+            self.last_stream = (stream, 0);
         }
-        self.run.1 += received;
-        if self.run.1 >= WINDOW_STEP {
-            let step = std::mem::take(&mut self.run.1);
+        self.last_stream.1 += received;
+        if self.last_stream.1 >= WINDOW_STEP {
+            let step = std::mem::take(&mut self.last_stream.1);
             self.frame(WINDOW_UPDATE, 0, stream, &step.to_be_bytes());
         }
     }
 
     /// Messages may begin and end anywhere in frames.
-    fn take_messages(&mut self, stream: u32, mut rest: &[u8], events: &mut Vec<Event>) {
-        let mut held = self.partial.remove(&stream).unwrap_or_default();
+    fn reassemble_messages(&mut self, stream: u32, mut rest: &[u8], events: &mut Vec<Event>) {
+        let mut buffered = self.partial.remove(&stream).unwrap_or_default();
         while !rest.is_empty() {
-            move_until(MESSAGE_HEAD, &mut held, &mut rest);
-            let Some(length) = held.get(1..MESSAGE_HEAD) else {
+            fill_to(MESSAGE_HEADER_BYTES, &mut buffered, &mut rest);
+            let Some(length) = buffered.get(1..MESSAGE_HEADER_BYTES) else {
                 break;
             };
             let length = u32::from_be_bytes(length.try_into().expect("four bytes"));
-            let end = MESSAGE_HEAD + length as usize;
-            held.reserve_exact(end - held.len());
-            move_until(end, &mut held, &mut rest);
-            if held.len() == end {
-                let message = Bytes::from(std::mem::take(&mut held)).slice(MESSAGE_HEAD..);
-                let what = What::Message(message);
-                events.push(Event { stream, what });
+            let end = MESSAGE_HEADER_BYTES + length as usize;
+            buffered.reserve_exact(end - buffered.len());
+            fill_to(end, &mut buffered, &mut rest);
+            if buffered.len() == end {
+                let message =
+                    Bytes::from(std::mem::take(&mut buffered)).slice(MESSAGE_HEADER_BYTES..);
+                let event_kind = EventKind::Message(message);
+                events.push(Event {
+                    stream,
+                    kind: event_kind,
+                });
             }
         }
-        if !held.is_empty() {
-            self.partial.insert(stream, held);
+        if !buffered.is_empty() {
+            self.partial.insert(stream, buffered);
         }
     }
 }
 
 /// Moves bytes over until there are so many, or none are left.
-fn move_until(length: usize, held: &mut Vec<u8>, rest: &mut &[u8]) {
-    let count = length.saturating_sub(held.len()).min(rest.len());
+fn fill_to(length: usize, buffered: &mut Vec<u8>, rest: &mut &[u8]) {
+    let count = length.saturating_sub(buffered.len()).min(rest.len());
     let (moved, left) = rest.split_at(count);
-    held.extend_from_slice(moved);
+    buffered.extend_from_slice(moved);
     *rest = left;
 }
 
@@ -361,15 +373,15 @@ mod tests {
     }
 
     fn messages(events: &[Event]) -> Vec<&[u8]> {
-        let messages = events.iter().filter_map(|event| match &event.what {
-            What::Message(message) => Some(&message[..]),
-            What::End => None,
+        let messages = events.iter().filter_map(|event| match &event.kind {
+            EventKind::Message(message) => Some(&message[..]),
+            EventKind::End => None,
         });
         messages.collect()
     }
 
     #[test]
-    fn messages_are_whole_wherever_frames_are_cut() {
+    fn messages_are_reassembled_across_any_frame_split() {
         let stream = [
             &[0, 0, 0, 0, 3][..],
             b"abc",
@@ -384,7 +396,7 @@ mod tests {
                 let mut events = Vec::new();
                 for frame in [&stream[..first], &stream[first..second], &stream[second..]] {
                     connection
-                        .take_frame(DATA, 0, 1, frame, &mut events)
+                        .on_frame(DATA, 0, 1, frame, &mut events)
                         .expect("a frame");
                 }
                 assert_eq!(messages(&events), [&b"abc"[..], b"", b"d"]);
@@ -393,14 +405,14 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_alone_gets_its_window_back() {
+    fn stream_window_is_replenished_after_consecutive_data() {
         let (_listener, mut connection) = connection();
         let mut take = |stream, half_steps: usize| {
             connection.out.clear();
             for _ in 0..half_steps {
-                connection.give_window_back(stream, WINDOW_STEP / 2);
+                connection.replenish_window(stream, WINDOW_STEP / 2);
             }
-            let frames = connection.out.chunks(FRAME_HEAD + 4);
+            let frames = connection.out.chunks(FRAME_HEADER_BYTES + 4);
             frames.map(|frame| frame[8]).collect::<Vec<_>>()
         };
         assert!(take(1, 1).is_empty());
@@ -410,25 +422,25 @@ mod tests {
     }
 
     #[test]
-    fn a_full_window_holds_messages_back_and_keeps_their_order() {
+    fn exhausted_window_queues_messages_in_order() {
         let (_listener, mut connection) = connection();
         let method = connection.method("/a/b", &[("hasleader", "true")]);
         let value = vec![b'v'; 20_000];
         for _ in 0..4 {
             connection.call(&method, |out| out.extend_from_slice(&value));
         }
-        assert_eq!(connection.waiting.len(), 1, "three are below 65,535 bytes");
-        assert!(!connection.takes_more());
+        assert_eq!(connection.blocked.len(), 1, "three are below 65,535 bytes");
+        assert!(!connection.has_capacity());
         connection.out.clear();
         let mut events = Vec::new();
         let step = 30_000u32.to_be_bytes();
         connection
-            .take_frame(WINDOW_UPDATE, 0, 0, &step, &mut events)
+            .on_frame(WINDOW_UPDATE, 0, 0, &step, &mut events)
             .expect("a frame");
-        assert!(connection.waiting.is_empty());
+        assert!(connection.blocked.is_empty());
         // Two frames of stream 7, the second of which ends it.
         assert_eq!(connection.out[3..9], [DATA, 0, 0, 0, 0, 7]);
-        let second = FRAME_HEAD + FRAME_MAX;
+        let second = FRAME_HEADER_BYTES + FRAME_MAX;
         assert_eq!(
             connection.out[second + 3..second + 9],
             [DATA, END_STREAM, 0, 0, 0, 7]

@@ -10,7 +10,6 @@
 mod closed_output;
 mod cluster;
 mod compare;
-mod cores;
 mod differential;
 mod encodings;
 mod fleet;
@@ -26,8 +25,9 @@ mod pauses;
 mod quantile;
 mod recorded;
 mod row_keys;
+mod scheduling;
 mod security;
-mod stops;
+mod stalls;
 mod tls;
 
 use std::process::ExitCode;
@@ -83,7 +83,7 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    closed_output::end_quietly(run)
+    closed_output::exit_quietly_on_broken_pipe(run)
 }
 
 #[tokio::main(flavor = "current_thread")]

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 /// The least time within which at least this part of all was done, in milliseconds; that of nothing is 0.
-pub(crate) fn quantile_ms(times: impl Iterator<Item = Duration>, part: f64) -> f64 {
+pub(crate) fn quantile_ms(times: impl Iterator<Item = Duration>, quantile: f64) -> f64 {
     let mut times: Vec<_> = times.collect();
     times.sort_unstable();
-    let rank = (times.len() as f64 * part).ceil() as usize;
+    let rank = (times.len() as f64 * quantile).ceil() as usize;
     let time = times.get(rank.saturating_sub(1));
     time.map_or(0.0, |time| time.as_secs_f64() * 1000.0)
 }
@@ -16,7 +16,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_quantile_is_a_time_within_which_that_part_was_done() {
+    fn quantile_uses_the_nearest_rank() {
         let ms = Duration::from_millis;
         let hundred = || (1..=100).rev().map(ms);
         assert_eq!(quantile_ms(hundred(), 0.99), 99.0);

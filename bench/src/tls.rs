@@ -14,11 +14,11 @@ static CLIENT: LazyLock<ClientTls> = LazyLock::new(|| {
         ..TlsInfo::default()
     };
     let client = ClientTls::new(&info).expect("no file is named that could be missing");
-    client.offering(&["h2"])
+    client.with_alpn_protocols(&["h2"])
 });
 
 /// Shakes hands with any server.
-pub(crate) async fn shake_hands<IO>(io: IO) -> io::Result<ClientStream<IO>>
+pub(crate) async fn handshake<IO>(io: IO) -> io::Result<ClientStream<IO>>
 where
     IO: AsyncRead + AsyncWrite + Unpin,
 {

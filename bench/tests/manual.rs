@@ -5,16 +5,16 @@ use std::path::Path;
 use std::process::Command;
 
 #[test]
-fn every_command_that_is_named_is_there() {
+fn every_documented_subcommand_exists() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let folders = [
+    let directories = [
         "docs",
         "docs/guides",
         "docs/internals",
         "docs/reference",
         "ci",
     ];
-    let pages = folders.map(|folder| root.join(folder).read_dir().expect("a folder"));
+    let pages = directories.map(|directory| root.join(directory).read_dir().expect("a folder"));
     let pages = pages
         .into_iter()
         .flatten()

@@ -9,8 +9,8 @@ mod memory_disk;
 use bytes::Bytes;
 use prost::Message;
 use quorate_core::boundary::Write;
-use quorate_core::checkpoint::bolt::{Bucket, Image, Item, MemoryFile as MemoryImage};
-use quorate_core::checkpoint::{ImageError, load, write_image};
+use quorate_core::checkpoint::bolt::{Bucket, Database, Item, MemoryFile as MemoryImage};
+use quorate_core::checkpoint::{DatabaseError, load, write_database};
 use quorate_core::disk::{Disk, DiskFile};
 use quorate_core::types::WriteNumber;
 use quorate_core::wal::{Options, WalError, recover};
@@ -45,7 +45,7 @@ pub(crate) fn wal_recover(input: &[u8]) {
         let bytes = if flags & 1 == 0 {
             segment.to_vec()
         } else {
-            with_right_checksums(segment, &mut checksum)
+            with_valid_checksums(segment, &mut checksum)
         };
         let path = format!("member/wal/{sequence:016x}-{first:016x}.wal");
         let file = disk.create(&path, bytes.len() as u64);
@@ -61,17 +61,22 @@ pub(crate) fn wal_recover(input: &[u8]) {
         Err(WalError::Disk(error)) => panic!("this disk does not fail: {error}"),
         Err(WalError::Absent(_) | WalError::Damaged(_)) => return,
     };
-    let begin = recovered
+    let snapshot_index = recovered
         .snapshots
         .last()
         .expect("a log begins at a snapshot")
         .index;
     let mut expected = recovered.entries.clone();
-    for (index, entry) in (begin.0..).skip(1).zip(&expected) {
+    for (index, entry) in (snapshot_index.0..).skip(1).zip(&expected) {
         assert_eq!(entry.index, index, "no gaps");
     }
     let last = recovered.wal.last_index();
-    assert_eq!(expected.last().map_or(begin.0, |entry| entry.index), last.0);
+    assert_eq!(
+        expected
+            .last()
+            .map_or(snapshot_index.0, |entry| entry.index),
+        last.0
+    );
     assert!(recovered.hard_state.commit <= last.0);
     if last.next() == last {
         return;
@@ -95,17 +100,17 @@ pub(crate) fn wal_recover(input: &[u8]) {
         .expect("a recovered log goes on");
     recovered.wal.sync().expect("this disk does not fail");
     drop(recovered);
-    let again = recover(disk, options).expect("what was recovered and synced is recovered");
-    assert_eq!(again.entries, expected);
-    assert_eq!(again.repair, None);
+    let reopened = recover(disk, options).expect("what was recovered and synced is recovered");
+    assert_eq!(reopened.entries, expected);
+    assert_eq!(reopened.repair, None);
 }
 
 /// Reads an image. Whatever the bytes are, it ends, and what the checker passes is read without an error.
 pub(crate) fn image(input: &[u8]) {
     let mut bytes = input.to_vec();
-    seal(&mut bytes);
+    fix_meta_checksums(&mut bytes);
     for bytes in [Bytes::copy_from_slice(input), Bytes::from(bytes)] {
-        let Ok(image) = Image::open(bytes.clone()) else {
+        let Ok(image) = Database::open(bytes.clone()) else {
             continue;
         };
         let walked = walk(&image.root(), 0);
@@ -119,14 +124,17 @@ pub(crate) fn image(input: &[u8]) {
         };
         let file = MemoryImage::default();
         let (file, _) =
-            write_image(file, &loaded.contents, rows.iter().cloned()).expect("it was read");
-        let again = load(file.0.into()).expect("we wrote it");
-        let rows_again: Vec<_> = again.rows.collect::<Result<_, _>>().expect("we wrote it");
-        assert_eq!(rows, rows_again);
+            write_database(file, &loaded.contents, rows.iter().cloned()).expect("it was read");
+        let reloaded = load(file.0.into()).expect("we wrote it");
+        let reloaded_rows: Vec<_> = reloaded
+            .rows
+            .collect::<Result<_, _>>()
+            .expect("we wrote it");
+        assert_eq!(rows, reloaded_rows);
     }
 }
 
-fn walk(bucket: &Bucket, depth: usize) -> Result<(), ImageError> {
+fn walk(bucket: &Bucket, depth: usize) -> Result<(), DatabaseError> {
     for item in bucket.items()? {
         if let Item::Bucket(inner) = item?
             && depth < 3
@@ -138,7 +146,7 @@ fn walk(bucket: &Bucket, depth: usize) -> Result<(), ImageError> {
 }
 
 /// Right checksums on the meta pages, so that the fuzzer gets beyond them.
-fn seal(bytes: &mut [u8]) {
+fn fix_meta_checksums(bytes: &mut [u8]) {
     for page in [0, 4096] {
         let Some(meta) = bytes.get_mut(page + 16..page + 80) else {
             continue;
@@ -171,19 +179,19 @@ pub(crate) fn raft_entry(input: &[u8]) {
 fn round_trip<M: Message + Default + PartialEq>(bytes: Bytes) -> Option<M> {
     let message = M::decode(bytes).ok()?;
     let encoded = Bytes::from(message.encode_to_vec());
-    let again = M::decode(encoded.clone()).expect("what was encoded decodes");
+    let decoded = M::decode(encoded.clone()).expect("what was encoded decodes");
     // By bytes: equal messages with a NaN in them are not equal.
-    assert!(encoded == again.encode_to_vec(), "another meaning");
+    assert!(encoded == decoded.encode_to_vec(), "another meaning");
     Some(message)
 }
 
 /// The frames of a segment, as far as they can be walked, with the checksums that a writer would have given them.
-fn with_right_checksums(segment: &[u8], checksum: &mut u32) -> Vec<u8> {
+fn with_valid_checksums(segment: &[u8], checksum: &mut u32) -> Vec<u8> {
     let mut bytes = Vec::new();
     let mut rest = segment;
-    while let Some((word, after)) = rest.split_first_chunk() {
-        let word = u64::from_le_bytes(*word);
-        let length = (word & ((1 << 56) - 1)) as usize;
+    while let Some((header, after)) = rest.split_first_chunk() {
+        let header = u64::from_le_bytes(*header);
+        let length = (header & ((1 << 56) - 1)) as usize;
         let padding = length.wrapping_neg() % 8;
         let Some(record) = after.get(..length).filter(|record| !record.is_empty()) else {
             break;
@@ -194,11 +202,15 @@ fn with_right_checksums(segment: &[u8], checksum: &mut u32) -> Vec<u8> {
         *checksum = crc32c::crc32c_append(*checksum, record.data.as_deref().unwrap_or_default());
         record.crc = *checksum;
         let encoded = record.encode_to_vec();
-        let own = encoded.len().wrapping_neg() % 8;
-        let flags = if own == 0 { 0 } else { 0x80 | own as u64 };
+        let new_padding = encoded.len().wrapping_neg() % 8;
+        let flags = if new_padding == 0 {
+            0
+        } else {
+            0x80 | new_padding as u64
+        };
         bytes.extend((encoded.len() as u64 | flags << 56).to_le_bytes());
         bytes.extend(encoded);
-        bytes.resize(bytes.len() + own, 0);
+        bytes.resize(bytes.len() + new_padding, 0);
         rest = after.get(length + padding..).unwrap_or_default();
     }
     bytes.extend(rest);

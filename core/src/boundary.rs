@@ -8,10 +8,11 @@
 use bytes::Bytes;
 use quorate_proto::raftpb;
 
-use crate::apply::ReceivedImage;
+use crate::apply::ReceivedSnapshot;
 use crate::auth::{Identity, TokenChange};
+pub use crate::compat::boundary::*;
 pub use crate::config::{APPEND_BYTES_MAX, Config};
-use crate::corruption::{Finding, Hashed, PeerHash};
+use crate::corruption::{Finding, MemberHash, PeerHash};
 use crate::error::RequestError;
 pub use crate::member::{MembersChange, Peer};
 pub use crate::request_ids::RequestIds;
@@ -62,7 +63,7 @@ pub enum Input {
         /// The message that came before the image.
         message: raftpb::Message,
         /// The image.
-        image: Box<ReceivedImage>,
+        image: Box<ReceivedSnapshot>,
     },
     /// The answer to [`Output::SendSnapshot`].
     SnapshotSent {
@@ -72,7 +73,7 @@ pub enum Input {
         done: bool,
     },
     /// The answer to [`Output::GatherHashes`].
-    HashesGathered(Gathered),
+    HashesGathered(GatheredHashes),
     /// A message to this member could not be delivered.
     Unreachable(MemberId),
     /// The links to another member came up, or went down.
@@ -93,11 +94,11 @@ pub enum Input {
 
 /// Hashes of the members' data, as far as they could be had.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Gathered {
+pub struct GatheredHashes {
     /// The number of the question.
     pub number: u64,
     /// This member's own, if it was asked for.
-    pub own: Option<Result<Hashed, RequestError>>,
+    pub own: Option<Result<MemberHash, RequestError>>,
     /// What the others said; one for each that was asked.
     pub peers: Vec<PeerHash>,
 }

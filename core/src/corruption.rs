@@ -8,12 +8,13 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+pub use crate::compat::corruption::*;
 use crate::mvcc::HashKv;
 use crate::types::{MemberId, Revision};
 
 /// A hash, and how far its member was when it was made.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Hashed {
+pub struct MemberHash {
     /// The hash.
     pub hash: HashKv,
     /// The newest revision of the member.
@@ -22,7 +23,7 @@ pub struct Hashed {
 
 /// Why another member gives no hash.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum HashRefusal {
+pub enum PeerHashError {
     /// It has compacted the revision away.
     Compacted,
     /// It has not come to the revision yet.
@@ -33,7 +34,7 @@ pub enum HashRefusal {
     NoAnswer(String),
 }
 
-impl fmt::Display for HashRefusal {
+impl fmt::Display for PeerHashError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Compacted => "etcdserver: mvcc: required revision has been compacted",
@@ -50,7 +51,7 @@ pub struct PeerHash {
     /// The member that answered.
     pub member: MemberId,
     /// Its hash, or why there is none.
-    pub answer: Result<Hashed, HashRefusal>,
+    pub answer: Result<MemberHash, PeerHashError>,
 }
 
 /// Something that a comparison has seen and an operator may want to know.
@@ -64,7 +65,7 @@ pub struct Finding {
 
 /// Which comparison it was.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Look {
+pub enum CorruptionCheck {
     /// Before the member started.
     Start,
     /// The leader's regular one, of everything.
@@ -79,7 +80,7 @@ pub enum FindingKind {
     /// The member holds other data than this one.
     OtherHash {
         /// What was compared.
-        look: Look,
+        look: CorruptionCheck,
         /// This member's.
         own: HashKv,
         /// That member's.
@@ -93,7 +94,7 @@ pub enum FindingKind {
         other: HashKv,
     },
     /// The member gives no hash.
-    Refused(HashRefusal),
+    Refused(PeerHashError),
     /// This member has hashed the same rows twice, with two results.
     OwnHashChanged {
         /// The earlier hash.
@@ -121,7 +122,7 @@ pub enum FindingKind {
 
 impl FindingKind {
     /// Whether it says that data are damaged.
-    pub fn is_damage(&self) -> bool {
+    pub fn is_corruption(&self) -> bool {
         !matches!(self, Self::OtherCompaction { .. } | Self::Refused(_))
     }
 }
@@ -130,21 +131,21 @@ impl fmt::Display for FindingKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::OtherHash { look, .. } => f.write_str(match look {
-                Look::Start => "found different hash values from remote peer",
-                Look::Everything => "same compact revision then hashes must match",
-                Look::Compaction => "Detected compaction hash mismatch",
+                CorruptionCheck::Start => "found different hash values from remote peer",
+                CorruptionCheck::Everything => "same compact revision then hashes must match",
+                CorruptionCheck::Compaction => "Detected compaction hash mismatch",
             }),
             Self::OtherCompaction { .. } => {
                 f.write_str("found different compact revision values from remote peer")
             }
-            Self::Refused(HashRefusal::FutureRevision) => {
+            Self::Refused(PeerHashError::FutureRevision) => {
                 f.write_str("cannot fetch hash from slow remote peer")
             }
-            Self::Refused(HashRefusal::Compacted) => {
+            Self::Refused(PeerHashError::Compacted) => {
                 f.write_str("cannot fetch hash from remote peer; local member is behind")
             }
-            Self::Refused(HashRefusal::OtherCluster) => f.write_str("cluster ID mismatch"),
-            Self::Refused(HashRefusal::NoAnswer(_)) => f.write_str("failed hash kv request"),
+            Self::Refused(PeerHashError::OtherCluster) => f.write_str("cluster ID mismatch"),
+            Self::Refused(PeerHashError::NoAnswer(_)) => f.write_str("failed hash kv request"),
             Self::OwnHashChanged { .. } => f.write_str("found hash mismatch"),
             Self::AheadOfLeader { .. } => {
                 f.write_str("revision from follower must be less than or equal to leader's")
@@ -163,12 +164,12 @@ impl fmt::Display for FindingKind {
 /// Before a member serves anybody: what its own data look like beside those of the others. It must not start if any
 /// finding [is damage](FindingKind::is_damage).
 pub fn compare_at_start(own: HashKv, peers: &[PeerHash]) -> Vec<Finding> {
-    let judged = peers.iter().filter_map(|peer| {
+    let findings = peers.iter().filter_map(|peer| {
         let kind = match &peer.answer {
             Ok(other) if other.hash.hash == own.hash => return None,
             Ok(other) if other.hash.compact_revision == own.compact_revision => {
                 FindingKind::OtherHash {
-                    look: Look::Start,
+                    look: CorruptionCheck::Start,
                     own,
                     other: other.hash,
                 }
@@ -177,17 +178,17 @@ pub fn compare_at_start(own: HashKv, peers: &[PeerHash]) -> Vec<Finding> {
                 own,
                 other: other.hash,
             },
-            Err(refusal) => FindingKind::Refused(refusal.clone()),
+            Err(error) => FindingKind::Refused(error.clone()),
         };
         let member = peer.member;
         Some(Finding { member, kind })
     });
-    judged.collect()
+    findings.collect()
 }
 
 /// What the leader had before it asked the others at the same revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct FirstLook {
+pub struct InitialHash {
     /// Its hash.
     pub hash: HashKv,
     /// Whether a hash at that revision can be compared, see [`crate::mvcc::View::is_telling_at`]. Revisions always can.
@@ -198,13 +199,13 @@ pub struct FirstLook {
 /// after a linearizable read, so that no follower can be ahead of it. The first damage in the list deserves the alarm.
 pub fn compare_with_leader(
     leader: MemberId,
-    first: FirstLook,
-    second: Hashed,
+    first: InitialHash,
+    second: MemberHash,
     peers: &[PeerHash],
 ) -> Vec<Finding> {
     let mut findings = Vec::new();
-    let mut find = |member, kind| findings.push(Finding { member, kind });
-    let FirstLook {
+    let mut record = |member, kind| findings.push(Finding { member, kind });
+    let InitialHash {
         hash: first,
         is_telling,
     } = first;
@@ -212,32 +213,32 @@ pub fn compare_with_leader(
         && second.hash.compact_revision == first.compact_revision;
     if is_telling && same_rows && second.hash.hash != first.hash {
         let second = second.hash;
-        find(leader, FindingKind::OwnHashChanged { first, second });
+        record(leader, FindingKind::OwnHashChanged { first, second });
     }
     for peer in peers {
         let other = match &peer.answer {
             Ok(other) => other,
-            Err(refusal) => {
-                find(peer.member, FindingKind::Refused(refusal.clone()));
+            Err(error) => {
+                record(peer.member, FindingKind::Refused(error.clone()));
                 continue;
             }
         };
         let compacted = other.hash.compact_revision;
         if other.newest > second.newest {
             let (newest, leader) = (other.newest, second.newest);
-            find(peer.member, FindingKind::AheadOfLeader { newest, leader });
+            record(peer.member, FindingKind::AheadOfLeader { newest, leader });
         }
         if compacted > second.hash.compact_revision {
             let leader = second.hash.compact_revision;
-            find(
+            record(
                 peer.member,
                 FindingKind::CompactedBeyondLeader { compacted, leader },
             );
         }
         let same_rows = compacted == first.compact_revision;
         if is_telling && same_rows && other.hash.hash != first.hash {
-            let (look, own, other) = (Look::Everything, first, other.hash);
-            find(peer.member, FindingKind::OtherHash { look, own, other });
+            let (look, own, other) = (CorruptionCheck::Everything, first, other.hash);
+            record(peer.member, FindingKind::OtherHash { look, own, other });
         }
     }
     findings
@@ -245,7 +246,7 @@ pub fn compare_with_leader(
 
 /// What the hashes of one compaction say.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Agreement {
+pub enum CompactionAgreement {
     /// All members have it, and it is the same.
     All,
     /// Those that have it agree; the others must be asked about an earlier one.
@@ -255,47 +256,54 @@ pub enum Agreement {
 }
 
 /// The leader's look at a compaction: all members have removed the same rows and hashed them while they did.
-pub fn compare_compaction(leader: MemberId, own: HashKv, peers: &[PeerHash]) -> Agreement {
-    let mut holders: BTreeMap<u32, Vec<(MemberId, HashKv)>> = BTreeMap::new();
-    holders.insert(own.hash, vec![(leader, own)]);
-    let mut asked = 0;
+pub fn compare_compaction(
+    leader: MemberId,
+    own: HashKv,
+    peers: &[PeerHash],
+) -> CompactionAgreement {
+    let mut members_by_hash: BTreeMap<u32, Vec<(MemberId, HashKv)>> = BTreeMap::new();
+    members_by_hash.insert(own.hash, vec![(leader, own)]);
+    let mut comparable = 0;
     for peer in peers {
-        if let Ok(Hashed { hash, .. }) = &peer.answer
+        if let Ok(MemberHash { hash, .. }) = &peer.answer
             && hash.compact_revision == own.compact_revision
         {
-            asked += 1;
-            let equal = holders.entry(hash.hash).or_default();
+            comparable += 1;
+            let equal = members_by_hash.entry(hash.hash).or_default();
             equal.push((peer.member, *hash));
         }
     }
-    if holders.len() == 1 {
-        return if asked == peers.len() {
-            Agreement::All
+    if members_by_hash.len() == 1 {
+        return if comparable == peers.len() {
+            CompactionAgreement::All
         } else {
-            Agreement::Incomplete
+            CompactionAgreement::Incomplete
         };
     }
     let members = peers.len() + 1;
     let quorum = members / 2 + 1;
-    let right = holders
+    let majority_hash = members_by_hash
         .iter()
         .find(|(_, members)| members.len() >= quorum)
         .map(|(hash, _)| *hash);
-    let Some(right) = right else {
+    let Some(majority_hash) = majority_hash else {
         let (member, kind) = (MemberId(0), FindingKind::NoMajority);
-        return Agreement::Broken(vec![Finding { member, kind }]);
+        return CompactionAgreement::Broken(vec![Finding { member, kind }]);
     };
-    let own = holders.remove(&right).expect("it was found there")[0].1;
-    let wrong = holders.into_values().flatten();
-    let findings = wrong.map(|(member, other)| Finding {
+    let own = members_by_hash
+        .remove(&majority_hash)
+        .expect("it was found there")[0]
+        .1;
+    let minority = members_by_hash.into_values().flatten();
+    let findings = minority.map(|(member, other)| Finding {
         member,
         kind: FindingKind::OtherHash {
-            look: Look::Compaction,
+            look: CorruptionCheck::Compaction,
             own,
             other,
         },
     });
-    Agreement::Broken(findings.collect())
+    CompactionAgreement::Broken(findings.collect())
 }
 
 #[cfg(test)]
@@ -314,55 +322,57 @@ mod tests {
         let newest = Revision(newest);
         PeerHash {
             member: MemberId(member),
-            answer: Ok(Hashed { hash, newest }),
+            answer: Ok(MemberHash { hash, newest }),
         }
     }
 
-    fn silent(member: u64, refusal: HashRefusal) -> PeerHash {
+    fn failed_peer(member: u64, error: PeerHashError) -> PeerHash {
         PeerHash {
             member: MemberId(member),
-            answer: Err(refusal),
+            answer: Err(error),
         }
     }
 
-    fn damaged(findings: &[Finding]) -> Vec<u64> {
-        let damage = findings.iter().filter(|finding| finding.kind.is_damage());
-        damage.map(|finding| finding.member.0).collect()
+    fn corrupt_members(findings: &[Finding]) -> Vec<u64> {
+        let corrupt = findings
+            .iter()
+            .filter(|finding| finding.kind.is_corruption());
+        corrupt.map(|finding| finding.member.0).collect()
     }
 
     #[test]
-    fn a_member_may_start_beside_equals_strangers_and_the_unreachable() {
+    fn initial_check_fails_only_on_a_comparable_hash_mismatch() {
         let own = hash(1, 10, -1);
         let peers = [
             peer(2, 12, hash(1, 10, -1)),
             peer(3, 12, hash(9, 10, 5)),
-            silent(4, HashRefusal::FutureRevision),
-            silent(5, HashRefusal::Compacted),
-            silent(6, HashRefusal::OtherCluster),
-            silent(7, HashRefusal::NoAnswer("refused".into())),
+            failed_peer(4, PeerHashError::FutureRevision),
+            failed_peer(5, PeerHashError::Compacted),
+            failed_peer(6, PeerHashError::OtherCluster),
+            failed_peer(7, PeerHashError::NoAnswer("refused".into())),
         ];
         let findings = compare_at_start(own, &peers);
-        assert!(damaged(&findings).is_empty());
+        assert!(corrupt_members(&findings).is_empty());
         assert_eq!(findings.len(), 5, "all but the equal one are worth a line");
         assert_eq!(
-            damaged(&compare_at_start(own, &[peer(2, 12, hash(2, 10, -1))])),
+            corrupt_members(&compare_at_start(own, &[peer(2, 12, hash(2, 10, -1))])),
             [2]
         );
     }
 
     #[test]
-    fn the_leader_suspects_who_differs_and_itself_if_its_own_data_change() {
+    fn periodic_check_flags_diverging_peers_and_a_changed_own_hash() {
         let leader = MemberId(1);
-        let first = FirstLook {
+        let first = InitialHash {
             hash: hash(1, 10, 4),
             is_telling: true,
         };
-        let later = Hashed {
+        let later = MemberHash {
             hash: hash(3, 12, 4),
             newest: Revision(12),
         };
         let check = |second, peers: &[PeerHash]| {
-            damaged(&compare_with_leader(leader, first, second, peers))
+            corrupt_members(&compare_with_leader(leader, first, second, peers))
         };
         let equal = peer(2, 12, hash(1, 10, 4));
         assert!(check(later, std::slice::from_ref(&equal)).is_empty());
@@ -374,61 +384,65 @@ mod tests {
         );
         assert_eq!(check(later, &[peer(3, 13, hash(1, 10, 4))]), [3], "ahead");
         assert_eq!(check(later, &[peer(3, 12, hash(5, 10, 6))]), [3], "ahead");
-        let again = Hashed {
+        let again = MemberHash {
             hash: hash(2, 10, 4),
             newest: Revision(10),
         };
         assert_eq!(check(again, &[]), [1]);
-        assert!(check(later, &[silent(2, HashRefusal::Compacted)]).is_empty());
+        assert!(check(later, &[failed_peer(2, PeerHashError::Compacted)]).is_empty());
     }
 
     #[test]
-    fn where_no_key_is_left_revisions_are_still_compared() {
-        let first = FirstLook {
+    fn revisions_are_checked_even_if_hashes_are_not_comparable() {
+        let first = InitialHash {
             hash: hash(1, 10, 4),
             is_telling: false,
         };
-        let second = Hashed {
+        let second = MemberHash {
             hash: hash(2, 10, 4),
             newest: Revision(10),
         };
-        let check = |peer| damaged(&compare_with_leader(MemberId(1), first, second, &[peer]));
+        let check =
+            |peer| corrupt_members(&compare_with_leader(MemberId(1), first, second, &[peer]));
         assert!(check(peer(2, 10, hash(3, 10, 4))).is_empty(), "no hash");
         assert_eq!(check(peer(3, 11, hash(1, 10, 4))), [3], "ahead");
         assert_eq!(check(peer(3, 10, hash(1, 10, 5))), [3], "compacted further");
     }
 
     #[test]
-    fn a_compaction_is_settled_only_when_all_have_it() {
+    fn compaction_is_verified_only_when_all_members_have_its_hash() {
         let (own, leader) = (hash(1, 10, 4), MemberId(1));
         let check = |peers: &[PeerHash]| compare_compaction(leader, own, peers);
         let equal = peer(2, 12, own);
-        assert_eq!(check(&[equal.clone(), peer(3, 12, own)]), Agreement::All);
         assert_eq!(
-            check(&[equal.clone(), silent(3, HashRefusal::FutureRevision)]),
-            Agreement::Incomplete
+            check(&[equal.clone(), peer(3, 12, own)]),
+            CompactionAgreement::All
+        );
+        assert_eq!(
+            check(&[equal.clone(), failed_peer(3, PeerHashError::FutureRevision)]),
+            CompactionAgreement::Incomplete
         );
         assert_eq!(
             check(&[equal, peer(3, 12, hash(7, 10, 5))]),
-            Agreement::Incomplete,
+            CompactionAgreement::Incomplete,
             "a hash over other rows is none"
         );
     }
 
     #[test]
-    fn the_minority_of_a_compaction_is_wrong_even_if_it_leads() {
+    fn compaction_check_blames_the_minority_even_if_it_is_the_leader() {
         let own = hash(1, 10, 4);
         let wrong = |peers: &[PeerHash]| match compare_compaction(MemberId(1), own, peers) {
-            Agreement::Broken(findings) => damaged(&findings),
+            CompactionAgreement::Broken(findings) => corrupt_members(&findings),
             other => panic!("{other:?}"),
         };
         let other = hash(2, 10, 4);
         assert_eq!(wrong(&[peer(2, 12, own), peer(3, 12, other)]), [3]);
         assert_eq!(wrong(&[peer(2, 12, other), peer(3, 12, other)]), [1]);
         assert_eq!(wrong(&[peer(2, 12, other)]), [0], "one against one");
-        let unheard = silent(3, HashRefusal::NoAnswer("down".into()));
+        let unreachable = failed_peer(3, PeerHashError::NoAnswer("down".into()));
         assert_eq!(
-            wrong(&[peer(2, 12, other), unheard]),
+            wrong(&[peer(2, 12, other), unreachable]),
             [0],
             "two of three are not two equal"
         );

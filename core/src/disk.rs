@@ -117,10 +117,10 @@ pub struct Content {
     bytes: Bytes,
     release: Option<Arc<dyn Fn() + Send + Sync>>,
     unreleased: usize,
-    fetch: Option<Arc<Fetch>>,
+    prefetch: Option<Arc<PrefetchHook>>,
 }
 
-type Fetch = dyn Fn(&[u8]) + Send + Sync;
+type PrefetchHook = dyn Fn(&[u8]) + Send + Sync;
 
 impl Content {
     /// `release` gives back the memory of all of it; what is looked at again is read again.
@@ -133,15 +133,15 @@ impl Content {
     }
 
     /// The same, of a disk that wants to hear of [`Self::fetch`].
-    pub fn with_fetch(self, fetch: impl Fn(&[u8]) + Send + Sync + 'static) -> Self {
-        let fetch: Option<Arc<Fetch>> = Some(Arc::new(fetch));
-        Self { fetch, ..self }
+    pub fn with_prefetch(self, prefetch: impl Fn(&[u8]) + Send + Sync + 'static) -> Self {
+        let prefetch: Option<Arc<PrefetchHook>> = Some(Arc::new(prefetch));
+        Self { prefetch, ..self }
     }
 
     /// This part of it is read next, and not what lies around it. That is only advice.
-    pub fn fetch(&self, part: &[u8]) {
-        if let Some(fetch) = &self.fetch {
-            fetch(part);
+    pub fn prefetch(&self, part: &[u8]) {
+        if let Some(prefetch) = &self.prefetch {
+            prefetch(part);
         }
     }
 
@@ -174,7 +174,7 @@ impl From<Bytes> for Content {
             bytes,
             release: None,
             unreleased: 0,
-            fetch: None,
+            prefetch: None,
         }
     }
 }

@@ -9,6 +9,7 @@ pub mod apply;
 pub mod auth;
 pub mod boundary;
 pub mod checkpoint;
+mod compat;
 mod config;
 pub mod consensus;
 pub mod corruption;

@@ -29,7 +29,7 @@ const TIME_MASK: u64 = (1 << TIME_BITS) - 1;
 const IN_FLIGHT_MS: u64 = 60_000;
 
 /// Where ids begin is later by less than this, so that lives whose clocks begin at the same time have different ones.
-const DRAWN_MS: u64 = 1 << 16;
+const JITTER_MS: u64 = 1 << 16;
 
 /// The ids of requests, as etcd makes them: 16 bits of the member, 40 of the time of its start, 8 of a counter
 /// that overflows into the time on purpose. Several generators of one member share the space by striding.
@@ -74,14 +74,14 @@ pub(crate) fn begin_ms(member: MemberId, unix_ms: u64, entropy: u64, entries: &[
         let is_later = ahead_ms < 1 << (TIME_BITS - 1);
         begin_ms + if is_later { ahead_ms } else { 0 }
     });
-    begin_ms + entropy % DRAWN_MS
+    begin_ms + entropy % JITTER_MS
 }
 
 /// The id that an entry was proposed under.
 fn id_of(entry: &Entry) -> Option<u64> {
     let data = entry.data.as_deref()?;
     match entry.kind() {
-        Ok(EntryType::EntryNormal) => Some(OnlyHeader::decode(data).ok()?.header?.id),
+        Ok(EntryType::EntryNormal) => Some(HeaderOnlyRequest::decode(data).ok()?.header?.id),
         Ok(EntryType::EntryConfChange) => ConfChange::decode(data).ok()?.id,
         _ => None,
     }
@@ -89,7 +89,7 @@ fn id_of(entry: &Entry) -> Option<u64> {
 
 /// Of an `InternalRaftRequest` what is needed here; the rest is skipped.
 #[derive(Clone, PartialEq, Message)]
-struct OnlyHeader {
+struct HeaderOnlyRequest {
     #[prost(message, optional, tag = "100")]
     header: Option<RequestHeader>,
 }
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn generators_of_one_member_never_meet() {
+    fn generators_of_one_member_never_collide() {
         let mut seen = std::collections::BTreeSet::new();
         for slot in 0..3 {
             let mut ids = RequestIds::new(MemberId(7), 5, slot, 3);
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn ids_never_come_again_wherever_the_clock_is_set() {
+    fn ids_are_never_reused_after_clock_changes() {
         let mut used = std::collections::BTreeSet::new();
         let mut log = Vec::new();
         // Forward, back by a day, to the same millisecond twice, and to where the 40 bits begin anew.
@@ -163,13 +163,13 @@ mod tests {
     }
 
     #[test]
-    fn lives_whose_logs_show_nothing_differ_by_what_is_drawn() {
-        let begins = [7, 7 + DRAWN_MS, 8].map(|entropy| begin_ms(MEMBER, NOW_MS, entropy, &[]));
-        assert_eq!(begins, [7, 7, 8].map(|later_ms| NOW_MS + later_ms));
+    fn restarts_with_an_empty_log_differ_by_the_jitter() {
+        let starts = [7, 7 + JITTER_MS, 8].map(|entropy| begin_ms(MEMBER, NOW_MS, entropy, &[]));
+        assert_eq!(starts, [7, 7, 8].map(|later_ms| NOW_MS + later_ms));
     }
 
     #[test]
-    fn a_clock_that_is_right_is_what_ids_begin_with() {
+    fn ids_start_at_the_wall_clock_if_the_log_is_not_ahead() {
         let old = ids(NOW_MS).take();
         let later_ms = NOW_MS + IN_FLIGHT_MS + 1;
         assert_eq!(begin_ms(MEMBER, later_ms, 0, &[entry(old)]), later_ms);

@@ -8,7 +8,7 @@ use std::io::Read;
 
 use bytes::Bytes;
 use expect_test::expect;
-use quorate_core::checkpoint::bolt::{Image, MemoryFile, Written};
+use quorate_core::checkpoint::bolt::{Database, MemoryFile, Written};
 use quorate_core::checkpoint::{self, Contents, load};
 use quorate_core::mvcc::Row;
 
@@ -16,63 +16,63 @@ const SINGLE: &[u8] = include_bytes!("data/etcd-3.7.1-single.db.gz");
 const THREE_M1: &[u8] = include_bytes!("data/etcd-3.7.1-three-m1.db.gz");
 const THREE_M2: &[u8] = include_bytes!("data/etcd-3.7.1-three-m2.db.gz");
 const AUTH_ALARM: &[u8] = include_bytes!("data/etcd-3.7.1-auth-alarm.db.gz");
-const OLD: &[u8] = include_bytes!("data/etcd-3.5.1.db.gz");
+const ETCD_3_5: &[u8] = include_bytes!("data/etcd-3.5.1.db.gz");
 
-fn unzip(bytes: &[u8]) -> Bytes {
-    let mut image = Vec::new();
+fn gunzip(bytes: &[u8]) -> Bytes {
+    let mut db_file = Vec::new();
     flate2::read::GzDecoder::new(bytes)
-        .read_to_end(&mut image)
+        .read_to_end(&mut db_file)
         .unwrap();
-    image.into()
+    db_file.into()
 }
 
-fn read(image: &Bytes) -> (Contents, Vec<Row>) {
-    Image::open(image.clone()).unwrap().check().unwrap();
-    let loaded = load(image.clone()).unwrap();
+fn read(db_file: &Bytes) -> (Contents, Vec<Row>) {
+    Database::open(db_file.clone()).unwrap().check().unwrap();
+    let loaded = load(db_file.clone()).unwrap();
     (
         loaded.contents,
         loaded.rows.collect::<Result<_, _>>().unwrap(),
     )
 }
 
-fn rewrite(image: &Bytes) -> (Bytes, Written) {
-    let (contents, rows) = read(image);
+fn rewrite(db_file: &Bytes) -> (Bytes, Written) {
+    let (contents, rows) = read(db_file);
     let (file, written) =
-        checkpoint::write_image(MemoryFile::default(), &contents, rows.into_iter()).unwrap();
+        checkpoint::write_database(MemoryFile::default(), &contents, rows.into_iter()).unwrap();
     (file.0.into(), written)
 }
 
 #[test]
-fn real_images_come_back_with_the_hash_that_etcd_gives_them() {
-    let images = [
-        (unzip(SINGLE), "847554a5"),
-        (unzip(THREE_M1), "91a85b50"),
-        (unzip(AUTH_ALARM), "8e8fbbbb"),
-        (unzip(OLD), "7f72b34f"),
+fn rewritten_etcd_db_files_keep_their_etcdutl_hash() {
+    let fixtures = [
+        (gunzip(SINGLE), "847554a5"),
+        (gunzip(THREE_M1), "91a85b50"),
+        (gunzip(AUTH_ALARM), "8e8fbbbb"),
+        (gunzip(ETCD_3_5), "7f72b34f"),
     ];
-    for (image, hash) in images {
-        let (ours, written) = rewrite(&image);
+    for (db_file, hash) in fixtures {
+        let (rewritten, written) = rewrite(&db_file);
         assert_eq!(format!("{:x}", written.hash), hash);
-        assert_eq!(read(&ours), read(&image));
+        assert_eq!(read(&rewritten), read(&db_file));
         assert!(
-            ours.len() <= image.len(),
+            rewritten.len() <= db_file.len(),
             "dense: {} of {}",
-            ours.len(),
-            image.len()
+            rewritten.len(),
+            db_file.len()
         );
     }
 }
 
 #[test]
-fn members_of_a_real_cluster_have_one_image_although_their_files_differ() {
-    let (first, second) = (unzip(THREE_M1), unzip(THREE_M2));
+fn different_db_files_of_one_etcd_cluster_rewrite_identically() {
+    let (first, second) = (gunzip(THREE_M1), gunzip(THREE_M2));
     assert_ne!(first, second);
     assert_eq!(rewrite(&first), rewrite(&second));
 }
 
 #[test]
-fn rows_of_a_real_image_are_its_history() {
-    let (contents, rows) = read(&unzip(SINGLE));
+fn etcd_db_file_yields_its_history_in_revision_order() {
+    let (contents, rows) = read(&gunzip(SINGLE));
     let compacted = contents.finished_compact.unwrap();
     assert_eq!(Some(compacted), contents.scheduled_compact);
     assert_eq!((compacted.0, rows.last().unwrap().main), (135, 257));
@@ -81,8 +81,8 @@ fn rows_of_a_real_image_are_its_history() {
 }
 
 #[test]
-fn image_of_etcd_3_5_is_read_without_a_storage_version() {
-    let (contents, rows) = read(&unzip(OLD));
+fn etcd_3_5_db_file_loads_without_a_storage_version() {
+    let (contents, rows) = read(&gunzip(ETCD_3_5));
     assert_eq!(contents.storage_version, None);
     assert_eq!(contents.cluster_version.as_deref(), Some("3.5.0"));
     assert_eq!(contents.leases.len(), 1);
@@ -90,8 +90,8 @@ fn image_of_etcd_3_5_is_read_without_a_storage_version() {
 }
 
 #[test]
-fn users_roles_alarms_and_learners_of_a_real_image_are_understood() {
-    let (contents, _) = read(&unzip(AUTH_ALARM));
+fn etcd_db_file_yields_users_roles_alarms_and_learners() {
+    let (contents, _) = read(&gunzip(AUTH_ALARM));
     let auth = &contents.auth;
     assert_eq!((auth.enabled, auth.revision), (Some(true), 9));
     let names: Vec<_> = auth

@@ -29,6 +29,6 @@ fn raft_entry_survives_its_seeds() {
 }
 
 #[test]
-fn image_survives_its_seeds() {
+fn checkpoint_reader_survives_its_seeds() {
     replay("image", targets::image);
 }

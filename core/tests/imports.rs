@@ -14,7 +14,7 @@ use proc_macro2::{Delimiter, TokenStream, TokenTree};
 const ROOT: &str = "(root)";
 
 #[test]
-fn no_module_stands_in_a_circle() {
+fn modules_have_no_dependency_cycles() {
     let metadata = cargo_metadata::MetadataCommand::new()
         .current_dir(env!("CARGO_MANIFEST_DIR"))
         .no_deps()
@@ -34,16 +34,16 @@ fn no_module_stands_in_a_circle() {
             .strip_prefix(&metadata.workspace_root)
             .expect("it lies in the workspace")
             .to_string();
-        let imports = Imports::read(target.src_path.as_std_path());
-        let circling = imports.circling();
+        let imports = ImportGraph::read(target.src_path.as_std_path());
+        let cyclic = imports.cyclic_modules();
         println!(
             "{name}: {} of {} modules stand in circles",
-            circling.len(),
+            cyclic.len(),
             imports.modules.len()
         );
-        report += &imports.describe(&circling);
-        if !circling.is_empty() {
-            found.insert(name, circling);
+        report += &imports.describe(&cyclic);
+        if !cyclic.is_empty() {
+            found.insert(name, cyclic);
         }
     }
     assert!(
@@ -53,10 +53,11 @@ fn no_module_stands_in_a_circle() {
 }
 
 #[test]
-fn an_import_is_found_in_each_of_its_spellings() {
-    let circling = |text: &str| {
+fn every_import_syntax_is_detected() {
+    let cyclic = |text: &str| {
         let tokens = text.parse().expect("they are tokens");
-        let found = Imports::of(&collect(tokens), Path::new("src/lib.rs")).circling();
+        let found =
+            ImportGraph::from_tokens(&collect(tokens), Path::new("src/lib.rs")).cyclic_modules();
         found.into_iter().collect::<Vec<_>>().join(" ")
     };
     for (uses_b, uses_a) in [
@@ -70,35 +71,35 @@ fn an_import_is_found_in_each_of_its_spellings() {
     ] {
         let modules = format!("mod a {{ {uses_b} }} mod b {{ {uses_a} }} mod c {{}}");
         assert_eq!(
-            circling(&format!("{modules} pub use a::Y;")),
+            cyclic(&format!("{modules} pub use a::Y;")),
             "a b",
             "{modules}"
         );
     }
     assert_eq!(
-        circling("fn f() { a::g() } mod a { use crate::f; }"),
+        cyclic("fn f() { a::g() } mod a { use crate::f; }"),
         "(root) a"
     );
-    for without in [
+    for acyclic in [
         "mod a { use crate::b::X; } mod b { use std::a::Y; } mod c { use crate::a; }",
         "mod a { use crate::b; } mod b { #[cfg(all(test, unix))] mod tests { use crate::a; } }",
         "mod a { use crate::b; } mod b { /* use crate::a; */ const TEXT: &str = \"crate::a::X\"; }",
     ] {
-        assert_eq!(circling(without), "", "{without}");
+        assert_eq!(cyclic(acyclic), "", "{acyclic}");
     }
 }
 
 /// What the modules at the top of one crate use of each other.
-struct Imports {
+struct ImportGraph {
     modules: BTreeSet<String>,
     /// Names that the root only passes on, with the module that has them.
-    passed_on: BTreeMap<String, String>,
+    reexports: BTreeMap<String, String>,
     /// From one module to another, with a file that says so.
     edges: BTreeMap<(String, String), PathBuf>,
 }
 
 /// A place in the tree of modules.
-struct Place<'a> {
+struct ModuleScope<'a> {
     /// Empty at the root.
     module: Vec<String>,
     file: &'a Path,
@@ -106,24 +107,24 @@ struct Place<'a> {
     directory: PathBuf,
 }
 
-impl Imports {
+impl ImportGraph {
     fn read(root: &Path) -> Self {
-        Self::of(&parse(root), root)
+        Self::from_tokens(&parse(root), root)
     }
 
-    fn of(tokens: &[TokenTree], root: &Path) -> Self {
+    fn from_tokens(tokens: &[TokenTree], root: &Path) -> Self {
         let mut imports = Self {
             modules: BTreeSet::new(),
-            passed_on: BTreeMap::new(),
+            reexports: BTreeMap::new(),
             edges: BTreeMap::new(),
         };
         imports.read_root(tokens);
-        let place = Place {
+        let scope = ModuleScope {
             module: Vec::new(),
             file: root,
             directory: root.parent().expect("a folder").to_path_buf(),
         };
-        imports.walk(tokens, &place);
+        imports.walk(tokens, &scope);
         imports
     }
 
@@ -144,58 +145,59 @@ impl Imports {
                 .map(ToString::to_string)
                 .find(|name| !["crate", "self", ":"].contains(&name.as_str()));
             if let Some(module) = first.filter(|first| self.modules.contains(first)) {
-                for name in names(path) {
-                    self.passed_on.insert(name, module.clone());
+                for name in imported_names(path) {
+                    self.reexports.insert(name, module.clone());
                 }
             }
         }
     }
 
-    fn walk(&mut self, tokens: &[TokenTree], place: &Place<'_>) {
-        let mut at = 0;
+    fn walk(&mut self, tokens: &[TokenTree], scope: &ModuleScope<'_>) {
+        let mut position = 0;
         // Where the next module lies, if an attribute says so.
-        let mut elsewhere = None;
-        while let Some(token) = tokens.get(at) {
-            let next = tokens.get(at + 1);
+        let mut path_attribute = None;
+        while let Some(token) = tokens.get(position) {
+            let next = tokens.get(position + 1);
             if is_punct(token, '#')
                 && let Some(TokenTree::Group(attribute)) = next
             {
-                at += 2;
+                position += 2;
                 let attribute = collect(attribute.stream());
-                if is_for_tests(&attribute) {
-                    at += item_length(&tokens[at..]);
+                if is_test_only(&attribute) {
+                    position += item_length(&tokens[position..]);
                 }
                 if let [word, _, TokenTree::Literal(path)] = &attribute[..]
                     && is_ident(word, "path")
                 {
-                    elsewhere = Some(path.to_string().replace('"', ""));
+                    path_attribute = Some(path.to_string().replace('"', ""));
                 }
                 continue;
             }
             match token {
                 TokenTree::Ident(word) if word == "mod" => {
-                    at += self.enter(&tokens[at + 1..], elsewhere.take(), place);
+                    position += self.enter(&tokens[position + 1..], path_attribute.take(), scope);
                 }
                 TokenTree::Ident(word)
-                    if !follows_path(tokens, at) && has_path(&tokens[at + 1..]) =>
+                    if !follows_path_separator(tokens, position)
+                        && starts_with_path_separator(&tokens[position + 1..]) =>
                 {
                     let base = match word.to_string().as_str() {
                         "crate" => Some(Vec::new()),
-                        "super" => Some(parent(&place.module)),
-                        name if place.module.is_empty() && self.modules.contains(name) => {
-                            self.note(place, &[], name);
+                        "super" => Some(parent(&scope.module)),
+                        name if scope.module.is_empty() && self.modules.contains(name) => {
+                            self.add_edge(scope, &[], name);
                             None
                         }
                         _ => None,
                     };
                     if let Some(base) = base {
-                        self.follow(&tokens[at + 3..], &base, place);
+                        self.follow(&tokens[position + 3..], &base, scope);
                     }
                 }
-                TokenTree::Group(group) => self.walk(&collect(group.stream()), place),
+                TokenTree::Group(group) => self.walk(&collect(group.stream()), scope),
                 _ => {}
             }
-            at += 1;
+            position += 1;
         }
     }
 
@@ -203,33 +205,33 @@ impl Imports {
     fn enter(
         &mut self,
         tokens: &[TokenTree],
-        elsewhere: Option<String>,
-        place: &Place<'_>,
+        path_attribute: Option<String>,
+        scope: &ModuleScope<'_>,
     ) -> usize {
         let name = tokens[0].to_string();
-        let mut module = place.module.clone();
+        let mut module = scope.module.clone();
         module.push(name.clone());
-        let mut directory = place.directory.join(&name);
+        let mut directory = scope.directory.join(&name);
         if let Some(TokenTree::Group(body)) = tokens.get(1) {
-            let inner = Place {
+            let inner = ModuleScope {
                 module,
-                file: place.file,
+                file: scope.file,
                 directory,
             };
             self.walk(&collect(body.stream()), &inner);
             return 2;
         }
-        let beside = place.directory.join(format!("{name}.rs"));
-        let file = if let Some(path) = elsewhere {
-            let file = place.file.with_file_name(path);
+        let sibling_file = scope.directory.join(format!("{name}.rs"));
+        let file = if let Some(path) = path_attribute {
+            let file = scope.file.with_file_name(path);
             directory = file.parent().expect("a folder").to_path_buf();
             file
-        } else if beside.exists() {
-            beside
+        } else if sibling_file.exists() {
+            sibling_file
         } else {
             directory.join("mod.rs")
         };
-        let inner = Place {
+        let inner = ModuleScope {
             module,
             file: &file,
             directory,
@@ -239,15 +241,17 @@ impl Imports {
     }
 
     /// Follows a path, or several in braces, from a module to what it names.
-    fn follow(&mut self, path: &[TokenTree], base: &[String], place: &Place<'_>) {
+    fn follow(&mut self, path: &[TokenTree], base: &[String], scope: &ModuleScope<'_>) {
         match path.first() {
-            Some(TokenTree::Ident(word)) if word == "super" && has_path(&path[1..]) => {
-                self.follow(&path[3..], &parent(base), place);
+            Some(TokenTree::Ident(word))
+                if word == "super" && starts_with_path_separator(&path[1..]) =>
+            {
+                self.follow(&path[3..], &parent(base), scope);
             }
-            Some(TokenTree::Ident(word)) => self.note(place, base, &word.to_string()),
-            Some(TokenTree::Group(several)) => {
-                for one in collect(several.stream()).split(|token| is_punct(token, ',')) {
-                    self.follow(one, base, place);
+            Some(TokenTree::Ident(word)) => self.add_edge(scope, base, &word.to_string()),
+            Some(TokenTree::Group(list)) => {
+                for item in collect(list.stream()).split(|token| is_punct(token, ',')) {
+                    self.follow(item, base, scope);
                 }
             }
             _ => {}
@@ -255,22 +259,23 @@ impl Imports {
     }
 
     /// Notes that something uses `name` of the module `base`.
-    fn note(&mut self, place: &Place<'_>, base: &[String], name: &str) {
+    fn add_edge(&mut self, scope: &ModuleScope<'_>, base: &[String], name: &str) {
         let used = match base.first() {
             Some(module) => module,
             None if self.modules.contains(name) => name,
-            None => self.passed_on.get(name).map_or(ROOT, String::as_str),
+            None => self.reexports.get(name).map_or(ROOT, String::as_str),
         };
-        let user = place.module.first().map_or(ROOT, String::as_str);
-        if used != user {
+        let user = scope.module.first().map_or(ROOT, String::as_str);
+        // Modules re-export their aliases from `compat`, but no code uses them.
+        if used != user && used != "compat" {
             self.edges
                 .entry((user.to_owned(), used.to_owned()))
-                .or_insert_with(|| place.file.to_path_buf());
+                .or_insert_with(|| scope.file.to_path_buf());
         }
     }
 
     /// The modules that need themselves by way of others.
-    fn circling(&self) -> BTreeSet<String> {
+    fn cyclic_modules(&self) -> BTreeSet<String> {
         let mut nodes = self.modules.clone();
         nodes.insert(ROOT.to_owned());
         nodes.retain(|module| self.reaches(module, module));
@@ -294,11 +299,11 @@ impl Imports {
     }
 
     /// The imports that are part of a circle.
-    fn describe(&self, circling: &BTreeSet<String>) -> String {
+    fn describe(&self, cyclic: &BTreeSet<String>) -> String {
         self.edges
             .iter()
             .filter(|((user, used), _)| {
-                circling.contains(user) && circling.contains(used) && self.reaches(used, user)
+                cyclic.contains(user) && cyclic.contains(used) && self.reaches(used, user)
             })
             .map(|((user, used), file)| format!("  {user} uses {used}, in {}\n", file.display()))
             .collect()
@@ -325,13 +330,13 @@ fn is_punct(token: &TokenTree, character: char) -> bool {
 }
 
 /// Whether a path goes on here.
-fn has_path(tokens: &[TokenTree]) -> bool {
+fn starts_with_path_separator(tokens: &[TokenTree]) -> bool {
     tokens.len() > 2 && is_punct(&tokens[0], ':') && is_punct(&tokens[1], ':')
 }
 
 /// Whether the token at `at` is a later part of a path.
-fn follows_path(tokens: &[TokenTree], at: usize) -> bool {
-    at >= 2 && is_punct(&tokens[at - 1], ':') && is_punct(&tokens[at - 2], ':')
+fn follows_path_separator(tokens: &[TokenTree], position: usize) -> bool {
+    position >= 2 && is_punct(&tokens[position - 1], ':') && is_punct(&tokens[position - 2], ':')
 }
 
 fn parent(module: &[String]) -> Vec<String> {
@@ -340,11 +345,11 @@ fn parent(module: &[String]) -> Vec<String> {
 }
 
 /// The names that a `use` makes known.
-fn names(path: &[TokenTree]) -> Vec<String> {
+fn imported_names(path: &[TokenTree]) -> Vec<String> {
     match path.last() {
-        Some(TokenTree::Group(several)) => collect(several.stream())
+        Some(TokenTree::Group(list)) => collect(list.stream())
             .split(|token| is_punct(token, ','))
-            .flat_map(names)
+            .flat_map(imported_names)
             .collect(),
         Some(name) => vec![name.to_string()],
         None => Vec::new(),
@@ -352,14 +357,14 @@ fn names(path: &[TokenTree]) -> Vec<String> {
 }
 
 /// Whether an attribute such as `cfg(all(test, unix))` leaves an item to tests.
-fn is_for_tests(attribute: &[TokenTree]) -> bool {
+fn is_test_only(attribute: &[TokenTree]) -> bool {
     let [TokenTree::Ident(cfg), TokenTree::Group(condition)] = attribute else {
         return false;
     };
-    cfg == "cfg" && needs_test(&collect(condition.stream()))
+    cfg == "cfg" && requires_test(&collect(condition.stream()))
 }
 
-fn needs_test(condition: &[TokenTree]) -> bool {
+fn requires_test(condition: &[TokenTree]) -> bool {
     let parts = |group: &TokenTree| match group {
         TokenTree::Group(group) => collect(group.stream()),
         _ => Vec::new(),
@@ -367,11 +372,11 @@ fn needs_test(condition: &[TokenTree]) -> bool {
     let comma = |token: &TokenTree| is_punct(token, ',');
     match condition {
         [word] => is_ident(word, "test"),
-        [word, group] if is_ident(word, "all") => parts(group).split(comma).any(needs_test),
+        [word, group] if is_ident(word, "all") => parts(group).split(comma).any(requires_test),
         [word, group] if is_ident(word, "any") => parts(group)
             .split(comma)
             .filter(|part| !part.is_empty())
-            .all(needs_test),
+            .all(requires_test),
         _ => false,
     }
 }

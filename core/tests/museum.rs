@@ -21,22 +21,22 @@ fn features_of_core(arguments: &[&str]) -> String {
 }
 
 #[test]
-fn no_shipped_binary_holds_a_planted_bug() {
+fn no_shipped_binary_enables_bug_injection() {
     for package in ["quorate-server", "quorate-ctl", "quorate-sim"] {
         let features = features_of_core(&["--package", package]);
         assert!(!features.contains("museum"), "{package}: {features}");
     }
     assert!(!features_of_core(&["--workspace"]).contains("museum"));
     // What this test goes by is there where it is asked for.
-    let wanted = ["--package", "quorate-sim", "--features", "museum"];
-    assert!(features_of_core(&wanted).contains("museum"));
+    let with_feature = ["--package", "quorate-sim", "--features", "museum"];
+    assert!(features_of_core(&with_feature).contains("museum"));
 }
 
 /// Without the feature each condition is a constant, which the compiler drops with what stands behind it.
 #[cfg(not(feature = "museum"))]
 #[test]
-fn without_the_feature_no_bug_can_be_planted() {
+fn bug_injection_is_compiled_out_without_the_feature() {
     use quorate_core::museum::{Bug, planted};
-    const IS_PLANTED: bool = planted(Bug::ReadByLease);
-    const { assert!(!IS_PLANTED) }
+    const IS_INJECTED: bool = planted(Bug::ReadByLease);
+    const { assert!(!IS_INJECTED) }
 }

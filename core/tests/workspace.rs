@@ -126,9 +126,9 @@ fn dependencies_point_down() {
             .iter()
             .filter(|dependency| members.contains(&dependency.name))
         {
-            let is_for_tests = dependency.kind == cargo_metadata::DependencyKind::Development;
+            let is_dev_dependency = dependency.kind == cargo_metadata::DependencyKind::Development;
             assert!(
-                is_for_tests || may_use.contains(&dependency.name.as_str()),
+                is_dev_dependency || may_use.contains(&dependency.name.as_str()),
                 "{} must not depend on {}",
                 package.name,
                 dependency.name
@@ -209,7 +209,7 @@ fn the_dist_profile_resets_every_lowered_opt_level() {
 const LINES_MAX: usize = 600;
 
 #[test]
-fn no_file_outgrows_its_reader() {
+fn source_files_stay_within_the_line_limit() {
     let mut pending = vec![root()];
     let mut checked = 0;
     while let Some(directory) = pending.pop() {
@@ -238,7 +238,7 @@ fn no_file_outgrows_its_reader() {
 
 /// What an ordinary build links holds nothing of the simulated runtime: it comes in with `--cfg madsim` alone.
 #[test]
-fn the_simulated_runtime_is_in_no_ordinary_build() {
+fn madsim_is_absent_from_normal_builds() {
     let tree = |arguments: &[&str]| {
         let cargo = std::process::Command::new(env!("CARGO"))
             .current_dir(root())
@@ -263,15 +263,15 @@ fn the_simulated_runtime_is_in_no_ordinary_build() {
 
 /// A crate that is packed for another machine leaves everything outside its own folder behind.
 #[test]
-fn crates_hold_the_files_that_they_are_built_from() {
+fn published_crates_contain_their_included_files() {
     let packages = packages();
     let mut checked = 0;
     for package in &packages {
         if package.publish.as_ref().is_some_and(Vec::is_empty) {
             continue;
         }
-        let folder = package.manifest_path.parent().expect("it has a folder");
-        let mut pending = vec![folder.join("src").into_std_path_buf()];
+        let directory = package.manifest_path.parent().expect("it has a folder");
+        let mut pending = vec![directory.join("src").into_std_path_buf()];
         while let Some(path) = pending.pop() {
             if path.is_dir() {
                 let entries = std::fs::read_dir(&path).expect("a readable directory");
@@ -290,10 +290,10 @@ fn crates_hold_the_files_that_they_are_built_from() {
                 (kind == "str" || kind == "bytes").then(|| rest.split('"').next())?
             }) {
                 // Links are followed when a crate is packed, `..` is not.
-                let climbs = included.split('/').filter(|part| *part == "..").count();
-                let depth = path.parent().expect("a folder").strip_prefix(folder);
+                let parent_segments = included.split('/').filter(|part| *part == "..").count();
+                let depth = path.parent().expect("a folder").strip_prefix(directory);
                 let depth = depth.expect("found in it").iter().count();
-                assert!(climbs <= depth, "{}: {included}", path.display());
+                assert!(parent_segments <= depth, "{}: {included}", path.display());
                 checked += 1;
             }
         }

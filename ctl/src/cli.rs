@@ -6,9 +6,9 @@ use std::ffi::OsString;
 
 use clap::error::{ContextKind, ErrorKind};
 use clap::{CommandFactory, FromArgMatches, Parser};
-use quorate_etcd_cli::cobra::mistakes;
+use quorate_etcd_cli::cobra::error_messages;
 
-use crate::cobra::{NAME, as_cobra, context, explain};
+use crate::cobra::{NAME, as_cobra, error_context, format_usage_error};
 use crate::commands::Command;
 use crate::failure::{Exit, Failure};
 use crate::globals::{Context, GlobalFlags};
@@ -24,35 +24,35 @@ struct Arguments {
 }
 
 /// The commands and flags as they are declared.
-fn declared() -> clap::Command {
+fn command_definition() -> clap::Command {
     Arguments::command()
 }
 
 /// Reads the arguments and carries out the command.
 pub(crate) fn run(arguments: Vec<OsString>) -> Result<(), Failure> {
-    let mut root = as_cobra(declared());
+    let mut root = as_cobra(command_definition());
     let parsed = root.try_get_matches_from_mut(&arguments);
     let matches = match parsed {
         Ok(matches) => matches,
-        Err(error) => return refuse(&mut root, &arguments, &error),
+        Err(error) => return handle_parse_error(&mut root, &arguments, &error),
     };
     let parsed = Arguments::from_arg_matches(&matches);
     let Arguments { globals, command } = match parsed {
         Ok(parsed) => parsed,
-        Err(error) => return refuse(&mut root, &arguments, &error),
+        Err(error) => return handle_parse_error(&mut root, &arguments, &error),
     };
     let context = Context::new(globals, &matches);
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
-    let result = runtime.block_on(command.run(&context, declared));
+    let result = runtime.block_on(command.run(&context, command_definition));
     // A thread may still be reading stdin; the command is over all the same.
     runtime.shutdown_background();
     result
 }
 
 /// Help that was asked for, or words about a mistake.
-fn refuse(
+fn handle_parse_error(
     root: &mut clap::Command,
     arguments: &[OsString],
     error: &clap::Error,
@@ -62,26 +62,26 @@ fn refuse(
         ErrorKind::InvalidSubcommand
         | ErrorKind::MissingSubcommand
         | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
-            if let Some(group) = group_of(root, arguments) {
+            if let Some(group) = find_command_group(root, arguments) {
                 return crate::output::write(group.render_help().to_string().as_bytes());
             }
-            let name = context(error, ContextKind::InvalidSubcommand);
+            let name = error_context(error, ContextKind::InvalidSubcommand);
             let Some(name) = name.filter(|_| error.kind() == ErrorKind::InvalidSubcommand) else {
                 return crate::output::write(root.render_help().to_string().as_bytes());
             };
-            let unknown = mistakes::unknown_command(&name, NAME);
-            let words = format!("Error: {unknown}\n{}\n", mistakes::see_help(NAME));
-            Err(Failure::said(Exit::General, words))
+            let unknown = error_messages::unknown_command(&name, NAME);
+            let message = format!("Error: {unknown}\n{}\n", error_messages::see_help(NAME));
+            Err(Failure::raw(Exit::General, message))
         }
         _ => {
-            let words = format!("Error: {}\n", explain(error));
-            Err(Failure::said(Exit::General, words))
+            let message = format!("Error: {}\n", format_usage_error(error));
+            Err(Failure::raw(Exit::General, message))
         }
     }
 }
 
 /// The command with sub-commands of its own that the arguments name.
-fn group_of<'a>(
+fn find_command_group<'a>(
     root: &'a mut clap::Command,
     arguments: &[OsString],
 ) -> Option<&'a mut clap::Command> {
@@ -97,17 +97,17 @@ mod tests {
 
     fn error(arguments: &[&str]) -> String {
         let arguments = [NAME].into_iter().chain(arguments.iter().copied());
-        let error = as_cobra(declared()).try_get_matches_from(arguments);
-        explain(&error.expect_err("a mistake"))
+        let error = as_cobra(command_definition()).try_get_matches_from(arguments);
+        format_usage_error(&error.expect_err("a mistake"))
     }
 
     #[test]
-    fn the_definition_is_sound() {
-        as_cobra(declared()).debug_assert();
+    fn clap_definition_is_valid() {
+        as_cobra(command_definition()).debug_assert();
     }
 
     #[test]
-    fn mistakes_have_cobras_words() {
+    fn usage_errors_match_cobra() {
         assert_eq!(error(&["get", "a", "--foo"]), "unknown flag: --foo");
         assert_eq!(error(&["get", "-x"]), "unknown shorthand flag: 'x' in -x");
         assert_eq!(error(&["get", "--rev"]), "flag needs an argument: --rev");

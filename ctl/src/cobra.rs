@@ -3,7 +3,7 @@
 
 use clap::ArgAction;
 use clap::error::{ContextKind, ErrorKind};
-use quorate_etcd_cli::cobra::mistakes;
+use quorate_etcd_cli::cobra::error_messages;
 use quorate_etcd_cli::go::number::parse_bool;
 
 /// The binary's name, in usage and errors.
@@ -29,35 +29,35 @@ pub(crate) fn as_cobra(command: clap::Command) -> clap::Command {
 }
 
 /// What clap says of a mistake beside its kind.
-pub(crate) fn context(error: &clap::Error, kind: ContextKind) -> Option<String> {
+pub(crate) fn error_context(error: &clap::Error, kind: ContextKind) -> Option<String> {
     error.get(kind).map(ToString::to_string)
 }
 
 /// The mistake in cobra's words.
-pub(crate) fn explain(error: &clap::Error) -> String {
-    let argument = context(error, ContextKind::InvalidArg).unwrap_or_default();
+pub(crate) fn format_usage_error(error: &clap::Error) -> String {
+    let argument = error_context(error, ContextKind::InvalidArg).unwrap_or_default();
     let flag = argument.split([' ', '=', '[']).next().unwrap_or_default();
-    let value = context(error, ContextKind::InvalidValue).unwrap_or_default();
+    let value = error_context(error, ContextKind::InvalidValue).unwrap_or_default();
     let name = flag.strip_prefix("--").unwrap_or(flag);
     let short = (name == "write-out").then_some('w');
     match error.kind() {
         ErrorKind::UnknownArgument => {
             if let Some(name) = flag.strip_prefix("--") {
-                mistakes::unknown_flag(name)
+                error_messages::unknown_flag(name)
             } else if let Some(letters) = flag.strip_prefix('-') {
-                mistakes::unknown_shorthand(letters)
+                error_messages::unknown_shorthand(letters)
             } else {
-                mistakes::unknown_command(flag, NAME)
+                error_messages::unknown_command(flag, NAME)
             }
         }
         ErrorKind::InvalidValue if value.is_empty() => match short {
-            Some(letter) => mistakes::missing_value_of_shorthand(letter),
-            None => mistakes::missing_value(name),
+            Some(character) => error_messages::missing_value_of_shorthand(character),
+            None => error_messages::missing_value(name),
         },
         ErrorKind::ValueValidation | ErrorKind::InvalidValue => {
             let reason = std::error::Error::source(error).map(ToString::to_string);
             let reason = reason.unwrap_or_else(|| "invalid syntax".to_string());
-            mistakes::bad_value(&value, name, short, reason)
+            error_messages::bad_value(&value, name, short, reason)
         }
         _ => {
             let text = error.to_string();

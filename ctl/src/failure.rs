@@ -27,7 +27,7 @@ pub(crate) enum Exit {
 }
 
 /// How shells show the end of etcdctl when its output is closed.
-const OF_SIGPIPE: u8 = 128 + 13;
+const SIGPIPE_EXIT_CODE: u8 = 128 + 13;
 
 /// The end of a command.
 #[derive(Debug)]
@@ -35,7 +35,7 @@ pub(crate) struct Failure {
     /// Of this command, or of a program that it has run.
     code: u8,
     /// Complete lines for stderr; empty when all has been said.
-    words: String,
+    stderr: String,
 }
 
 impl Failure {
@@ -43,23 +43,23 @@ impl Failure {
     pub(crate) fn new(exit: Exit, message: impl Display) -> Self {
         Self {
             code: exit as u8,
-            words: format!("Error: {message}\n"),
+            stderr: format!("Error: {message}\n"),
         }
     }
 
     /// A failure whose words, possibly none, are complete.
-    pub(crate) fn said(exit: Exit, words: String) -> Self {
+    pub(crate) fn raw(exit: Exit, stderr: String) -> Self {
         Self {
             code: exit as u8,
-            words,
+            stderr,
         }
     }
 
     /// The end of a program that was run, which is this command's, too.
-    pub(crate) fn of_program(code: i32, words: &str) -> Self {
+    pub(crate) fn from_child_exit(code: i32, message: &str) -> Self {
         Self {
             code: u8::try_from(code).unwrap_or(u8::MAX),
-            words: format!("Error: {words}\n"),
+            stderr: format!("Error: {message}\n"),
         }
     }
 
@@ -69,14 +69,14 @@ impl Failure {
     }
 
     /// A call that failed.
-    pub(crate) fn call(error: &ClientError) -> Self {
-        Self::new(Exit::General, describe(error))
+    pub(crate) fn rpc(error: &ClientError) -> Self {
+        Self::new(Exit::General, describe_error(error))
     }
 
     /// Writes the words and gives the exit code.
     pub(crate) fn report(self) -> ExitCode {
         // As in `complain`, but these are whole lines.
-        let _ = write!(stderr(), "{}", self.words);
+        let _ = write!(stderr(), "{}", self.stderr);
         ExitCode::from(self.code)
     }
 }
@@ -86,8 +86,8 @@ impl From<std::io::Error> for Failure {
     fn from(error: std::io::Error) -> Self {
         if error.kind() == std::io::ErrorKind::BrokenPipe {
             return Self {
-                code: OF_SIGPIPE,
-                words: String::new(),
+                code: SIGPIPE_EXIT_CODE,
+                stderr: String::new(),
             };
         }
         Self::new(Exit::General, error)
@@ -96,7 +96,7 @@ impl From<std::io::Error> for Failure {
 
 /// An error in Go's words: what etcd's client knows by name is its message alone; anything else shows its code. That
 /// no member could be reached is only a matter of time to etcdctl; the reason goes to stderr as a log line.
-pub(crate) fn describe(error: &ClientError) -> String {
+pub(crate) fn describe_error(error: &ClientError) -> String {
     match error {
         ClientError::Connect(reason) => {
             log_line(
@@ -123,7 +123,7 @@ pub(crate) fn describe(error: &ClientError) -> String {
 }
 
 /// A line on stderr. Where it is closed, the command goes on and its exit code tells; `eprintln` would panic.
-pub(crate) fn complain(line: impl Display) {
+pub(crate) fn print_stderr(line: impl Display) {
     let _ = writeln!(stderr(), "{line}");
 }
 
@@ -141,5 +141,5 @@ pub(crate) fn log_fields(level: &str, message: &str, fields: &[(&str, String)]) 
     for (name, value) in fields {
         line = line.field(name, Json::text(value));
     }
-    complain(line.finish());
+    print_stderr(line.finish());
 }

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use clap::{ArgMatches, Args, parser::ValueSource};
 use quorate_etcd_cli::go::number::{parse_bool, parse_int};
-use quorate_etcd_cli::go::{Misread, duration};
+use quorate_etcd_cli::go::{GoParseError, duration};
 use quorate_net::client::{Client, ClientError, Config, Endpoint, EndpointError, Security, User};
-use quorate_net::srv::{Directory, service_name};
+use quorate_net::srv::{SrvResolver, service_name};
 use quorate_net::tls::{TlsError, TlsInfo};
 
-use crate::failure::{Exit, Failure, complain, describe, log_line};
+use crate::failure::{Exit, Failure, describe_error, log_line, print_stderr};
 use crate::output::{Format, Printer};
 use crate::password;
 
@@ -32,22 +32,22 @@ pub(crate) struct GlobalFlags {
     #[arg(long, global = true)]
     hex: bool,
     /// dial timeout for client connections
-    #[arg(long, global = true, default_value = "2s", value_parser = duration::parse_wait)]
+    #[arg(long, global = true, default_value = "2s", value_parser = duration::parse_saturating)]
     dial_timeout: Duration,
     /// timeout for short running command (excluding dial timeout)
-    #[arg(long, global = true, default_value = "5s", value_parser = duration::parse_wait)]
+    #[arg(long, global = true, default_value = "5s", value_parser = duration::parse_saturating)]
     command_timeout: Duration,
     /// keepalive time for client connections
-    #[arg(long, global = true, default_value = "2s", value_parser = duration::parse_wait)]
+    #[arg(long, global = true, default_value = "2s", value_parser = duration::parse_saturating)]
     keepalive_time: Duration,
     /// keepalive timeout for client connections
-    #[arg(long, global = true, default_value = "6s", value_parser = duration::parse_wait)]
+    #[arg(long, global = true, default_value = "6s", value_parser = duration::parse_saturating)]
     keepalive_timeout: Duration,
     /// client-side request send limit in bytes (0 means 2 MiB)
-    #[arg(long, global = true, default_value = "0", value_parser = go_int)]
+    #[arg(long, global = true, default_value = "0", value_parser = parse_int_flag)]
     max_request_bytes: i64,
     /// client-side response receive limit in bytes (0 means 2^31 - 1)
-    #[arg(long, global = true, default_value = "0", value_parser = go_int)]
+    #[arg(long, global = true, default_value = "0", value_parser = parse_int_flag)]
     max_recv_bytes: i64,
     /// disable transport security for client connections
     #[arg(long, global = true, action = clap::ArgAction::Set, num_args = 0..=1, require_equals = true,
@@ -87,7 +87,7 @@ pub(crate) struct GlobalFlags {
 }
 
 /// The names of the flags in order; `ETCDCTL_` and the name in capitals is the variable.
-const NAMES: [&str; 21] = [
+const FLAG_NAMES: [&str; 21] = [
     "auth-jwt-token",
     "cacert",
     "cert",
@@ -112,7 +112,7 @@ const NAMES: [&str; 21] = [
 ];
 
 /// An integer flag's value, with pflag's prefixes.
-pub(crate) fn go_int(text: &str) -> Result<i64, Misread> {
+pub(crate) fn parse_int_flag(text: &str) -> Result<i64, GoParseError> {
     parse_int(text, 0)
 }
 
@@ -124,9 +124,9 @@ impl GlobalFlags {
             "auth-jwt-token" => self.auth_jwt_token = text(),
             "cacert" => self.cacert = Some(text()),
             "cert" => self.cert = Some(text()),
-            "command-timeout" => self.command_timeout = duration::parse_wait(value)?,
+            "command-timeout" => self.command_timeout = duration::parse_saturating(value)?,
             "debug" => self.debug = parse_bool(value)?,
-            "dial-timeout" => self.dial_timeout = duration::parse_wait(value)?,
+            "dial-timeout" => self.dial_timeout = duration::parse_saturating(value)?,
             "discovery-srv" => self.discovery_srv = text(),
             "discovery-srv-name" => self.discovery_srv_name = text(),
             "endpoints" => self.endpoints = vec![text()],
@@ -134,11 +134,11 @@ impl GlobalFlags {
             "insecure-discovery" => self.insecure_discovery = parse_bool(value)?,
             "insecure-skip-tls-verify" => self.insecure_skip_tls_verify = parse_bool(value)?,
             "insecure-transport" => self.insecure_transport = parse_bool(value)?,
-            "keepalive-time" => self.keepalive_time = duration::parse_wait(value)?,
-            "keepalive-timeout" => self.keepalive_timeout = duration::parse_wait(value)?,
+            "keepalive-time" => self.keepalive_time = duration::parse_saturating(value)?,
+            "keepalive-timeout" => self.keepalive_timeout = duration::parse_saturating(value)?,
             "key" => self.key = Some(text()),
-            "max-recv-bytes" => self.max_recv_bytes = go_int(value)?,
-            "max-request-bytes" => self.max_request_bytes = go_int(value)?,
+            "max-recv-bytes" => self.max_recv_bytes = parse_int_flag(value)?,
+            "max-request-bytes" => self.max_request_bytes = parse_int_flag(value)?,
             "password" => self.password = text(),
             "user" => self.user = text(),
             "write-out" => self.write_out = text(),
@@ -148,7 +148,7 @@ impl GlobalFlags {
     }
 
     /// The value as `--debug` shows it.
-    fn show(&self, name: &str) -> String {
+    fn format_value(&self, name: &str) -> String {
         let optional = |value: &Option<String>| value.clone().unwrap_or_default();
         match name {
             "auth-jwt-token" => self.auth_jwt_token.clone(),
@@ -159,7 +159,7 @@ impl GlobalFlags {
             "dial-timeout" => duration::format(self.dial_timeout),
             "discovery-srv" => self.discovery_srv.clone(),
             "discovery-srv-name" => self.discovery_srv_name.clone(),
-            "endpoints" => format!("[{}]", self.endpoint_texts().join(",")),
+            "endpoints" => format!("[{}]", self.endpoint_list().join(",")),
             "hex" => self.hex.to_string(),
             "insecure-discovery" => self.insecure_discovery.to_string(),
             "insecure-skip-tls-verify" => self.insecure_skip_tls_verify.to_string(),
@@ -176,7 +176,7 @@ impl GlobalFlags {
         }
     }
 
-    fn endpoint_texts(&self) -> Vec<String> {
+    fn endpoint_list(&self) -> Vec<String> {
         let texts = self.endpoints.iter().flat_map(|text| text.split(','));
         // etcdctl reads the list as CSV, so quotes that no shell has removed do no harm.
         texts
@@ -186,7 +186,7 @@ impl GlobalFlags {
     }
 
     /// The calling user, unless a token names it. Asks for the password if there is none.
-    fn caller(&self) -> Result<Option<User>, Failure> {
+    fn credentials(&self) -> Result<Option<User>, Failure> {
         if self.user.is_empty() || !self.auth_jwt_token.is_empty() {
             return Ok(None);
         }
@@ -195,7 +195,7 @@ impl GlobalFlags {
         } else if let Some((name, password)) = self.user.split_once(':') {
             (name, password.to_owned())
         } else {
-            (self.user.as_str(), password::of_caller()?)
+            (self.user.as_str(), password::prompt_for_login()?)
         };
         Ok(Some(User {
             name: name.to_owned(),
@@ -214,8 +214,8 @@ impl GlobalFlags {
             (file.as_deref() == Some(""))
                 .then(|| format!("empty string is passed to --{name} option"))
         };
-        if let Some(words) = files.iter().find_map(empty) {
-            return Err(Failure::arguments(words));
+        if let Some(message) = files.iter().find_map(empty) {
+            return Err(Failure::arguments(message));
         }
         let is_given = files.iter().any(|(_, file)| file.is_some());
         let is_given = is_given || !self.server_name().is_empty();
@@ -233,42 +233,42 @@ impl GlobalFlags {
         };
         Security::tls(&info).map_err(|error| match error {
             // Go does not say in which file.
-            TlsError::Content { words, .. } => Failure::arguments(words),
+            TlsError::Content { words: message, .. } => Failure::arguments(message),
             other => Failure::arguments(other),
         })
     }
 
     /// Where the servers are: DNS says it, or `--endpoints`.
-    async fn found_endpoints(
+    async fn resolve_endpoints(
         &self,
-        directory: impl FnOnce() -> Directory,
+        resolver: impl FnOnce() -> SrvResolver,
     ) -> Result<Vec<String>, Failure> {
         if self.discovery_srv.is_empty() {
-            return Ok(self.endpoint_texts());
+            return Ok(self.endpoint_list());
         }
         let mut endpoints = Vec::new();
         let mut errors = Vec::new();
-        let directory = directory();
+        let resolver = resolver();
         for (is_tls, scheme) in [(true, "https"), (false, "http")] {
             let service = service_name("etcd-client", is_tls, &self.discovery_srv_name);
-            match directory.places(&service, &self.discovery_srv).await {
-                Ok(places) => endpoints.extend(
-                    places
+            match resolver.lookup(&service, &self.discovery_srv).await {
+                Ok(records) => endpoints.extend(
+                    records
                         .iter()
-                        .map(|place| format!("{scheme}://{}:{}", place.host, place.port)),
+                        .map(|record| format!("{scheme}://{}:{}", record.host, record.port)),
                 ),
                 Err(error) => errors.push(error.to_string()),
             }
         }
         if let [secure, plain] = &errors[..] {
-            let words = format!("dns lookup errors: {secure} and {plain}");
-            return Err(Failure::new(Exit::General, words));
+            let message = format!("dns lookup errors: {secure} and {plain}");
+            return Err(Failure::new(Exit::General, message));
         }
         if !self.insecure_discovery {
             endpoints.retain(|endpoint| {
                 let is_plain = endpoint.starts_with("http://");
                 if is_plain {
-                    complain(format_args!(
+                    print_stderr(format_args!(
                         "ignoring discovered insecure endpoint {endpoint:?}"
                     ));
                 }
@@ -276,7 +276,7 @@ impl GlobalFlags {
             });
         }
         if endpoints.is_empty() {
-            endpoints = self.endpoint_texts();
+            endpoints = self.endpoint_list();
         }
         Ok(endpoints)
     }
@@ -293,13 +293,13 @@ impl GlobalFlags {
 
 /// How long a command may take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Patience {
+pub(crate) enum CallTimeout {
     /// `--command-timeout`.
-    Short,
+    FromFlag,
     /// So long, whatever `--command-timeout` says.
-    Within(Duration),
+    Fixed(Duration),
     /// Until it is done.
-    Endless,
+    Unlimited,
 }
 
 /// The global flags as given; becomes a [`Session`] when a command has read its own arguments.
@@ -307,7 +307,7 @@ pub(crate) enum Patience {
 pub(crate) struct Context {
     flags: GlobalFlags,
     /// The flags that stood on the command line.
-    given: Vec<&'static str>,
+    explicit_flags: Vec<&'static str>,
 }
 
 /// A client and a printer.
@@ -338,16 +338,21 @@ impl Context {
         let is_given = |name: &&str| {
             matches.value_source(&name.replace('-', "_")) == Some(ValueSource::CommandLine)
         };
-        let given = NAMES.into_iter().filter(is_given).collect();
-        Self { flags, given }
+        let given = FLAG_NAMES.into_iter().filter(is_given).collect();
+        Self {
+            flags,
+            explicit_flags: given,
+        }
     }
 
     /// The flags of this command line by which another command reaches the same servers, but for the password.
-    pub(crate) fn access(&self) -> Vec<String> {
+    pub(crate) fn connection_flags(&self) -> Vec<String> {
         let needed = ["cacert", "cert", "key", "insecure-skip-tls-verify", "user"];
-        let given = needed.into_iter().filter(|name| self.given.contains(name));
+        let given = needed
+            .into_iter()
+            .filter(|name| self.explicit_flags.contains(name));
         let flag = |name| {
-            let value = self.flags.show(name);
+            let value = self.flags.format_value(name);
             let value = match name {
                 "user" => value.split(':').next().unwrap_or_default(),
                 _ => &value,
@@ -358,43 +363,47 @@ impl Context {
     }
 
     /// `--command-timeout` for a command that takes its time unless it is said.
-    pub(crate) fn command_timeout_given(&self) -> Option<Duration> {
-        let is_given = self.given.contains(&"command-timeout");
+    pub(crate) fn explicit_command_timeout(&self) -> Option<Duration> {
+        let is_given = self.explicit_flags.contains(&"command-timeout");
         is_given.then_some(self.flags.command_timeout)
     }
 
     /// The calling user, as flag or variable say; empty if none is named.
     pub(crate) fn user_name(&self) -> String {
-        let user = std::env::var(variable("user")).unwrap_or_else(|_| self.flags.user.clone());
+        let user = std::env::var(env_var_name("user")).unwrap_or_else(|_| self.flags.user.clone());
         user.split(':').next().unwrap_or_default().to_owned()
     }
 
     /// Reads the environment, checks all, and makes a client. Nothing is connected yet, unless a user must be
     /// authenticated.
-    pub(crate) async fn open(&self, patience: Patience) -> Result<Session, Failure> {
-        self.open_with(patience, &[]).await
+    pub(crate) async fn open(&self, timeout: CallTimeout) -> Result<Session, Failure> {
+        self.open_with(timeout, &[]).await
     }
 
     /// As [`Context::open`], with further variables that are not worth a warning.
     pub(crate) async fn open_with(
         &self,
-        patience: Patience,
+        timeout: CallTimeout,
         known_variables: &[&str],
     ) -> Result<Session, Failure> {
         let mut flags = self.flags.clone();
         self.apply_environment(&mut flags, known_variables)?;
         if flags.debug {
-            for name in NAMES {
-                complain(format_args!("{}={}", variable(name), flags.show(name)));
+            for name in FLAG_NAMES {
+                print_stderr(format_args!(
+                    "{}={}",
+                    env_var_name(name),
+                    flags.format_value(name)
+                ));
             }
         }
         let printer = Printer {
-            format: Format::named(&flags.write_out)?,
+            format: Format::parse(&flags.write_out)?,
             is_hex: flags.hex,
             values_only: false,
         };
-        let endpoints = flags.found_endpoints(Directory::system).await?;
-        let config = config(&flags, &endpoints, patience)?;
+        let endpoints = flags.resolve_endpoints(SrvResolver::system).await?;
+        let config = config(&flags, &endpoints, timeout)?;
         let client = connect(config).await?;
         Ok(Session {
             client,
@@ -422,7 +431,7 @@ impl Context {
             password: other.password,
             ..flags
         };
-        let config = config(&flags, &[other.endpoint], Patience::Endless)?;
+        let config = config(&flags, &[other.endpoint], CallTimeout::Unlimited)?;
         connect(config).await
     }
 
@@ -431,16 +440,16 @@ impl Context {
         flags: &mut GlobalFlags,
         known_variables: &[&str],
     ) -> Result<(), Failure> {
-        for name in NAMES {
-            let variable = variable(name);
+        for name in FLAG_NAMES {
+            let variable = env_var_name(name);
             let Some(value) = std::env::var_os(&variable) else {
                 continue;
             };
-            if self.given.contains(&name) {
+            if self.explicit_flags.contains(&name) {
                 let message = "conflicting environment variable is shadowed by corresponding command-line flag \
                                (either unset environment variable or disable flag))";
                 log_line("fatal", message, "environment-variable", &variable);
-                return Err(Failure::said(Exit::General, String::new()));
+                return Err(Failure::raw(Exit::General, String::new()));
             }
             let value = value.to_string_lossy();
             if !value.is_empty() {
@@ -449,7 +458,8 @@ impl Context {
             }
         }
         let is_known = |name: &str| {
-            NAMES.iter().any(|flag| variable(flag) == name) || known_variables.contains(&name)
+            FLAG_NAMES.iter().any(|flag| env_var_name(flag) == name)
+                || known_variables.contains(&name)
         };
         for (name, value) in std::env::vars_os() {
             let name = name.to_string_lossy();
@@ -463,11 +473,11 @@ impl Context {
     }
 }
 
-fn variable(name: &str) -> String {
+fn env_var_name(name: &str) -> String {
     format!("ETCDCTL_{}", name.to_uppercase().replace('-', "_"))
 }
 
-fn config(flags: &GlobalFlags, texts: &[String], patience: Patience) -> Result<Config, Failure> {
+fn config(flags: &GlobalFlags, texts: &[String], timeout: CallTimeout) -> Result<Config, Failure> {
     let endpoints: Result<Vec<Endpoint>, EndpointError> =
         texts.iter().map(|text| text.parse()).collect();
     let limit = |value: i64, default: usize| match usize::try_from(value) {
@@ -478,29 +488,29 @@ fn config(flags: &GlobalFlags, texts: &[String], patience: Patience) -> Result<C
     Ok(Config {
         endpoints: endpoints.map_err(Failure::arguments)?,
         dial_timeout: flags.dial_timeout,
-        call_timeout: match patience {
-            Patience::Short => Some(flags.command_timeout),
-            Patience::Within(time) => Some(time),
-            Patience::Endless => None,
+        call_timeout: match timeout {
+            CallTimeout::FromFlag => Some(flags.command_timeout),
+            CallTimeout::Fixed(time) => Some(time),
+            CallTimeout::Unlimited => None,
         },
         keep_alive: Some((flags.keepalive_time, flags.keepalive_timeout)),
         request_bytes_max: limit(flags.max_request_bytes, defaults.request_bytes_max),
         response_bytes_max: limit(flags.max_recv_bytes, defaults.response_bytes_max),
         token: Some(flags.auth_jwt_token.clone()).filter(|token| !token.is_empty()),
         security: flags.security()?,
-        user: flags.caller()?,
+        user: flags.credentials()?,
     })
 }
 
 /// Makes the client, and logs in if a user is named.
 async fn connect(config: Config) -> Result<Client, Failure> {
-    let refuse = |error: ClientError| match error {
+    let to_failure = |error: ClientError| match error {
         ClientError::NoEndpoints => {
             Failure::new(Exit::Connection, "etcdclient: no available endpoints")
         }
-        error => Failure::new(Exit::Connection, describe(&error)),
+        error => Failure::new(Exit::Connection, describe_error(&error)),
     };
-    let client = Client::new(config).map_err(refuse)?;
-    client.log_in().await.map_err(refuse)?;
+    let client = Client::new(config).map_err(to_failure)?;
+    client.log_in().await.map_err(to_failure)?;
     Ok(client)
 }

@@ -149,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn strings_are_safe_in_a_page() {
+    fn strings_are_html_escaped() {
         let json = Json::text("<a href=\"x\">&\u{2028}\x01");
         assert_eq!(
             json.to_string(),
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_empty_is_left_out_where_it_may_be() {
+    fn only_optional_fields_omit_zero_values() {
         let object = Json::object()
             .field("count", Json::number(0))
             .optional("more", Json::flag(false))

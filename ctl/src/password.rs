@@ -5,7 +5,7 @@ use std::io::BufRead;
 use crate::failure::{Exit, Failure};
 
 /// A new password for a user: asked for twice on the terminal, or the first word of stdin.
-pub(crate) fn new_of(user: &str, interactive: bool) -> Result<String, Failure> {
+pub(crate) fn read_new(user: &str, interactive: bool) -> Result<String, Failure> {
     if !interactive {
         let mut line = String::new();
         std::io::stdin().lock().read_line(&mut line)?;
@@ -17,11 +17,12 @@ pub(crate) fn new_of(user: &str, interactive: bool) -> Result<String, Failure> {
             .unwrap_or_default()
             .to_string());
     }
-    let password = ask(&format!("Password of {user}: ")).map_err(Failure::arguments)?;
+    let password =
+        read_from_terminal(&format!("Password of {user}: ")).map_err(Failure::arguments)?;
     if password.is_empty() {
         return Err(Failure::arguments("empty password"));
     }
-    let again = ask(&format!("Type password of {user} again for confirmation: "));
+    let again = read_from_terminal(&format!("Type password of {user} again for confirmation: "));
     if again.map_err(Failure::arguments)? != password {
         return Err(Failure::arguments("given passwords are different"));
     }
@@ -29,10 +30,10 @@ pub(crate) fn new_of(user: &str, interactive: bool) -> Result<String, Failure> {
 }
 
 /// The password of the user that the command is to be carried out as.
-pub(crate) fn of_caller() -> Result<String, Failure> {
-    ask("Password: ").map_err(|message| Failure::new(Exit::General, message))
+pub(crate) fn prompt_for_login() -> Result<String, Failure> {
+    read_from_terminal("Password: ").map_err(|message| Failure::new(Exit::General, message))
 }
 
-fn ask(prompt: &str) -> Result<String, String> {
+fn read_from_terminal(prompt: &str) -> Result<String, String> {
     rpassword::prompt_password(prompt).map_err(|error| format!("failed to ask password: {error}"))
 }

@@ -36,11 +36,11 @@ pub(crate) fn key_range(
     key: Vec<u8>,
     range_end: Option<Vec<u8>>,
     is_prefix: bool,
-    is_first: bool,
+    is_from_key: bool,
 ) -> (Vec<u8>, Vec<u8>) {
     if is_prefix {
         prefix_range(key)
-    } else if is_first {
+    } else if is_from_key {
         from_key_range(key)
     } else {
         (key, range_end.unwrap_or_default())
@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_prefix_ends_before_the_next_key_without_it() {
+    fn prefix_end_is_the_first_key_after_the_prefix() {
         assert_eq!(prefix_end(b"ab"), b"ac");
         assert_eq!(prefix_end(b"a\xff\xff"), b"b");
         assert_eq!(prefix_end(b"\xff"), NO_END);

@@ -23,31 +23,31 @@ pub(crate) fn peer_frames(input: &[u8]) {
         return;
     };
     let stream = Stream::ALL[usize::from(flags & 1 == 0)];
-    let (messages, goes_on) = decode(stream, bytes, bytes.len());
-    let pieces = decode(stream, bytes, usize::from(flags >> 1) + 1);
+    let (messages, is_valid) = decode(stream, bytes, bytes.len());
+    let chunked = decode(stream, bytes, usize::from(flags >> 1) + 1);
     assert!(
-        messages == pieces.0 && goes_on == pieces.1,
+        messages == chunked.0 && is_valid == chunked.1,
         "the cuts change what the bytes mean"
     );
-    let mut sent = BytesMut::new();
+    let mut encoded = BytesMut::new();
     for message in &messages {
         if stream == Stream::MsgApp {
             assert_eq!(message.r#type, i32::from(MessageType::MsgApp));
         }
-        stream.encode(message, &mut sent);
+        stream.encode(message, &mut encoded);
     }
-    let again = decode(stream, &sent, sent.len());
+    let round_trip = decode(stream, &encoded, encoded.len());
     assert!(
-        messages == again.0 && again.1,
+        messages == round_trip.0 && round_trip.1,
         "a message changes when it is sent on"
     );
 }
 
-fn decode(stream: Stream, bytes: &[u8], piece: usize) -> Decoded {
+fn decode(stream: Stream, bytes: &[u8], chunk_bytes: usize) -> Decoded {
     let mut decoder = Decoder::new(stream, MemberId(1), MemberId(2));
     let (mut buffer, mut messages) = (BytesMut::new(), Vec::new());
-    for piece in bytes.chunks(piece.max(1)) {
-        buffer.extend_from_slice(piece);
+    for chunk_bytes in bytes.chunks(chunk_bytes.max(1)) {
+        buffer.extend_from_slice(chunk_bytes);
         if decoder.decode(&mut buffer, &mut messages).is_err() {
             return (messages, false);
         }

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+pub use crate::compat::http2::*;
 use http::{Request, Response, StatusCode};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::Status;
@@ -28,7 +29,7 @@ pub const CANCELLED_CALLS_MAX: usize = 16_384;
 /// Frames that are wrong for their stream, and calls beyond those that may be open, in the whole life of a connection. Those
 /// that come late count, too: the body of a call that was refused long ago. They cost no memory. To end a connection with all
 /// its calls takes its thread milliseconds, which must come seldom.
-pub const WRONG_FRAMES_MAX: usize = 1 << 20;
+pub const STREAM_ERRORS_MAX: usize = 1 << 20;
 
 /// The headers of one call, counted as in RFC 9113: tokens that list the groups of a user have tens of kilobytes.
 pub const HEADER_BYTES_MAX: u32 = 1024 * 1024;
@@ -44,21 +45,21 @@ const HEADER_OVERHEAD: usize = 32;
 
 /// Room for the large headers of one connection.
 #[derive(Clone, Debug)]
-pub struct HeaderRoom(Arc<Semaphore>);
+pub struct HeaderBudget(Arc<Semaphore>);
 
 /// Room that a call has taken, for as long as it keeps its headers.
 #[derive(Clone, Debug)]
-struct Taken {
+struct HeaderPermit {
     _permit: Arc<OwnedSemaphorePermit>,
 }
 
-impl Default for HeaderRoom {
+impl Default for HeaderBudget {
     fn default() -> Self {
         Self(Arc::new(Semaphore::new(LARGE_HEADERS_BYTES_MAX)))
     }
 }
 
-impl HeaderRoom {
+impl HeaderBudget {
     /// Whether there is room for the headers of this call, which then has it.
     pub fn admit<B>(&self, request: &mut Request<B>) -> bool {
         let headers = request.headers().iter();
@@ -72,7 +73,7 @@ impl HeaderRoom {
         let Ok(permit) = Arc::clone(&self.0).try_acquire_many_owned(bytes) else {
             return false;
         };
-        request.extensions_mut().insert(Taken {
+        request.extensions_mut().insert(HeaderPermit {
             _permit: Arc::new(permit),
         });
         true
@@ -103,15 +104,15 @@ mod tests {
     }
 
     #[test]
-    fn calls_with_large_headers_share_their_room_and_give_it_back() {
-        let room = HeaderRoom::default();
+    fn large_headers_share_a_budget_that_is_released_on_drop() {
+        let budget = HeaderBudget::default();
         let mut calls: Vec<_> = (0..17).map(|_| call(1_000_000)).collect();
         let admitted = calls
             .iter_mut()
-            .filter_map(|call| room.admit(call).then_some(()));
+            .filter_map(|call| budget.admit(call).then_some(()));
         assert_eq!(admitted.count(), 16);
-        assert!(room.admit(&mut call(16_000)), "small ones need none");
+        assert!(budget.admit(&mut call(16_000)), "small ones need none");
         calls.truncate(15);
-        assert!(room.admit(&mut call(1_000_000)));
+        assert!(budget.admit(&mut call(1_000_000)));
     }
 }

@@ -5,11 +5,12 @@
 #![forbid(unsafe_code)]
 
 pub mod client;
+mod compat;
 pub mod grpc;
 pub mod half_close;
 pub mod http2;
 #[cfg(not(madsim))]
-pub mod page;
+pub mod http_get;
 pub mod peer;
 pub mod rt;
 #[cfg(not(madsim))]
@@ -17,3 +18,5 @@ pub mod srv;
 pub mod text;
 #[cfg(not(madsim))]
 pub mod tls;
+#[cfg(not(madsim))]
+pub use self::compat::root::*;

@@ -6,6 +6,7 @@
 use std::cmp::Reverse;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
+pub use crate::compat::srv::*;
 use hickory_resolver::TokioResolver;
 use hickory_resolver::config::{ConnectionConfig, NameServerConfig, ResolverConfig, ResolverOpts};
 use hickory_resolver::net::NetError;
@@ -14,14 +15,14 @@ use hickory_resolver::proto::rr::RData;
 use hickory_resolver::system_conf::read_system_conf;
 
 /// Asked where there is no `/etc/resolv.conf`, as in Go.
-const LOCAL: [IpAddr; 2] = [
+const FALLBACK_SERVERS: [IpAddr; 2] = [
     IpAddr::V4(Ipv4Addr::LOCALHOST),
     IpAddr::V6(Ipv6Addr::LOCALHOST),
 ];
 
 /// Name servers that can be asked for services.
 #[derive(Debug)]
-pub struct Directory {
+pub struct SrvResolver {
     resolver: TokioResolver,
     /// The name server that errors name.
     server: SocketAddr,
@@ -29,7 +30,7 @@ pub struct Directory {
 
 /// Where a service is offered.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct SrvTarget {
     /// As the record names it: a whole name ends with a dot.
     pub host: String,
     /// The port.
@@ -45,14 +46,14 @@ pub struct LookupError {
     reason: String,
 }
 
-impl Directory {
+impl SrvResolver {
     /// The system's name servers.
     ///
     /// # Panics
     /// Never: only a resolver that is to speak TLS can fail to be made.
     pub fn system() -> Self {
         let (config, options) = read_system_conf().unwrap_or_else(|_| {
-            let servers = LOCAL.map(NameServerConfig::udp_and_tcp).to_vec();
+            let servers = FALLBACK_SERVERS.map(NameServerConfig::udp_and_tcp).to_vec();
             let config = ResolverConfig::from_parts(None, Vec::new(), servers);
             (config, ResolverOpts::default())
         });
@@ -72,14 +73,13 @@ impl Directory {
     }
 
     fn new(config: ResolverConfig, options: ResolverOpts) -> Self {
-        let server =
-            config
-                .name_servers()
-                .first()
-                .map_or(SocketAddr::new(LOCAL[0], 53), |server| {
-                    let port = server.connections.first();
-                    SocketAddr::new(server.ip, port.map_or(53, |connection| connection.port))
-                });
+        let server = config.name_servers().first().map_or(
+            SocketAddr::new(FALLBACK_SERVERS[0], 53),
+            |server| {
+                let port = server.connections.first();
+                SocketAddr::new(server.ip, port.map_or(53, |connection| connection.port))
+            },
+        );
         let builder = TokioResolver::builder_with_config(config, TokioRuntimeProvider::default());
         let resolver = builder.with_options(options).build();
         Self {
@@ -92,15 +92,15 @@ impl Directory {
     ///
     /// # Errors
     /// When no host does, or no name server can tell.
-    pub async fn places(&self, service: &str, domain: &str) -> Result<Vec<Place>, LookupError> {
+    pub async fn lookup(&self, service: &str, domain: &str) -> Result<Vec<SrvTarget>, LookupError> {
         let name = format!("_{service}._tcp.{domain}");
-        let refuse = |reason: String| LookupError {
+        let lookup_error = |reason: String| LookupError {
             name: name.clone(),
             server: self.server,
             reason,
         };
         let found = self.resolver.srv_lookup(name.as_str()).await;
-        let found = found.map_err(|error| refuse(words(&error)))?;
+        let found = found.map_err(|error| lookup_error(go_message(&error)))?;
         let mut records: Vec<_> = found
             .answers()
             .iter()
@@ -110,18 +110,18 @@ impl Directory {
             })
             .collect();
         if records.is_empty() {
-            return Err(refuse("no such host".to_owned()));
+            return Err(lookup_error("no such host".to_owned()));
         }
         records.sort_by_key(|record| (record.priority, Reverse(record.weight)));
-        let places = records.into_iter().map(|record| Place {
+        let targets = records.into_iter().map(|record| SrvTarget {
             host: record.target.to_utf8(),
             port: record.port,
         });
-        Ok(places.collect())
+        Ok(targets.collect())
     }
 
     /// The names in all PTR records of an address; empty if the lookup fails.
-    pub(crate) async fn names_of(&self, address: IpAddr) -> Vec<String> {
+    pub(crate) async fn reverse_lookup(&self, address: IpAddr) -> Vec<String> {
         let Ok(found) = self.resolver.reverse_lookup(address).await else {
             return Vec::new();
         };
@@ -143,7 +143,7 @@ pub fn service_name(service: &str, is_tls: bool, suffix: &str) -> String {
     format!("{service}{tls}{dash}{suffix}")
 }
 
-fn words(error: &NetError) -> String {
+fn go_message(error: &NetError) -> String {
     match error {
         error if error.is_no_records_found() || error.is_nx_domain() => "no such host".to_owned(),
         NetError::Timeout => "i/o timeout".to_owned(),

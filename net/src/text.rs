@@ -3,21 +3,25 @@
 //! Everything that reads a file for its text reads it through here: configurations, certificates and keys in PEM,
 //! passwords. What no encoding explains is refused with the line that it stands in, never guessed.
 
+pub use crate::compat::text::*;
 use std::borrow::Cow;
 use std::fmt;
 
 /// Why bytes are no text.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct NotText {
+pub struct EncodingError {
     /// Where, counted from 1.
     line: usize,
     /// What stands there.
-    found: String,
+    reason: String,
 }
 
-impl fmt::Display for NotText {
+impl fmt::Display for EncodingError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { line, found } = self;
+        let Self {
+            line,
+            reason: found,
+        } = self;
         write!(
             f,
             "line {line}: {found}; save the file as UTF-8 (or as UTF-16 with a byte-order mark)"
@@ -25,13 +29,13 @@ impl fmt::Display for NotText {
     }
 }
 
-impl std::error::Error for NotText {}
+impl std::error::Error for EncodingError {}
 
 /// The text of a file, without a byte-order mark.
 ///
 /// # Errors
 /// If it is neither UTF-8 nor UTF-16.
-pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, NotText> {
+pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, EncodingError> {
     let big = |pair: [u8; 2]| u16::from_be_bytes(pair);
     let little = |pair: [u8; 2]| u16::from_le_bytes(pair);
     match bytes {
@@ -55,13 +59,13 @@ pub fn for_pem(bytes: &[u8]) -> Cow<'_, [u8]> {
     }
 }
 
-fn from_utf8(bytes: &[u8]) -> Result<Cow<'_, str>, NotText> {
+fn from_utf8(bytes: &[u8]) -> Result<Cow<'_, str>, EncodingError> {
     let text = std::str::from_utf8(bytes);
     let text = text.map_err(|error| {
         let before = &bytes[..error.valid_up_to()];
-        NotText {
+        EncodingError {
             line: 1 + before.iter().filter(|byte| **byte == b'\n').count(),
-            found: format!(
+            reason: format!(
                 "byte {:#04x} is not valid UTF-8",
                 bytes[error.valid_up_to()]
             ),
@@ -70,18 +74,18 @@ fn from_utf8(bytes: &[u8]) -> Result<Cow<'_, str>, NotText> {
     Ok(text.into())
 }
 
-fn from_utf16(bytes: &[u8], unit: impl Fn([u8; 2]) -> u16) -> Result<Cow<'_, str>, NotText> {
+fn from_utf16(bytes: &[u8], unit: impl Fn([u8; 2]) -> u16) -> Result<Cow<'_, str>, EncodingError> {
     let (pairs, rest) = bytes.as_chunks::<2>();
     let mut text = String::with_capacity(pairs.len());
-    let broken = |text: &str| NotText {
+    let invalid = |text: &str| EncodingError {
         line: 1 + text.matches('\n').count(),
-        found: "incomplete UTF-16 character".to_owned(),
+        reason: "incomplete UTF-16 character".to_owned(),
     };
-    for letter in char::decode_utf16(pairs.iter().map(|pair| unit(*pair))) {
-        text.push(letter.map_err(|_| broken(&text))?);
+    for character in char::decode_utf16(pairs.iter().map(|pair| unit(*pair))) {
+        text.push(character.map_err(|_| invalid(&text))?);
     }
     if !rest.is_empty() {
-        return Err(broken(&text));
+        return Err(invalid(&text));
     }
     Ok(text.into())
 }
@@ -94,16 +98,16 @@ mod tests {
     const TEXT: &str = "name: é\r\nx: 𝄞\n";
 
     #[test]
-    fn one_text_is_read_from_every_encoding_that_editors_write() {
+    fn utf8_and_utf16_decode_with_and_without_bom() {
         let utf16 = |text: &str, bytes: fn(u16) -> [u8; 2]| -> Vec<u8> {
             text.encode_utf16().flat_map(bytes).collect()
         };
-        let marked = format!("\u{feff}{TEXT}");
+        let with_bom = format!("\u{feff}{TEXT}");
         for bytes in [
             TEXT.as_bytes().to_vec(),
-            marked.as_bytes().to_vec(),
-            utf16(&marked, u16::to_le_bytes),
-            utf16(&marked, u16::to_be_bytes),
+            with_bom.as_bytes().to_vec(),
+            utf16(&with_bom, u16::to_le_bytes),
+            utf16(&with_bom, u16::to_be_bytes),
             utf16(TEXT, u16::to_le_bytes),
             utf16(TEXT, u16::to_be_bytes),
         ] {
@@ -115,16 +119,16 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_text_is_refused_with_its_line() {
+    fn invalid_encoding_is_rejected_with_line_number() {
         assert_eq!(
             decode(b"a\nb\nname: \xe9\n").unwrap_err().to_string(),
             "line 3: byte 0xe9 is not valid UTF-8; save the file as UTF-8 (or as UTF-16 with a \
              byte-order mark)"
         );
-        for half in [&b"\xff\xfea\0\n\0b"[..], &b"\xff\xfea\0\n\0\x34\xd8"[..]] {
-            let error = decode(half).unwrap_err().to_string();
+        for truncated in [&b"\xff\xfea\0\n\0b"[..], &b"\xff\xfea\0\n\0\x34\xd8"[..]] {
+            let error = decode(truncated).unwrap_err().to_string();
             assert!(error.starts_with("line 2: incomplete UTF-16"), "{error}");
-            assert_eq!(*for_pem(half), *half);
+            assert_eq!(*for_pem(truncated), *truncated);
         }
     }
 }

@@ -18,16 +18,16 @@ use tonic::{Code, Request, Response, Status, Streaming};
 
 /// A server that refuses its first calls.
 #[derive(Clone, Debug, Default)]
-struct Store {
+struct MockKv {
     calls: Arc<AtomicUsize>,
-    refusals: usize,
+    failures: usize,
     code: Option<Code>,
 }
 
-impl Store {
-    fn refusing(refusals: usize, code: Code) -> Self {
+impl MockKv {
+    fn failing(failures: usize, code: Code) -> Self {
         Self {
-            refusals,
+            failures,
             code: Some(code),
             ..Self::default()
         }
@@ -37,10 +37,10 @@ impl Store {
         self.calls.load(Ordering::SeqCst)
     }
 
-    fn answer<T: Default>(&self) -> Result<Response<T>, Status> {
+    fn respond<T: Default>(&self) -> Result<Response<T>, Status> {
         let call = self.calls.fetch_add(1, Ordering::SeqCst);
         match self.code {
-            Some(code) if call < self.refusals => Err(Status::new(code, "etcdserver: not now")),
+            Some(code) if call < self.failures => Err(Status::new(code, "etcdserver: not now")),
             _ => Ok(Response::new(T::default())),
         }
     }
@@ -56,14 +56,14 @@ impl Store {
 }
 
 #[tonic::async_trait]
-impl Kv for Store {
+impl Kv for MockKv {
     type RangeStreamStream = ReceiverStream<Result<pb::RangeStreamResponse, Status>>;
 
     async fn range(
         &self,
         _: Request<pb::RangeRequest>,
     ) -> Result<Response<pb::RangeResponse>, Status> {
-        self.answer()
+        self.respond()
     }
 
     async fn range_stream(
@@ -76,39 +76,39 @@ impl Kv for Store {
                 key: key.into(),
                 ..KeyValue::default()
             };
-            let piece = pb::RangeResponse {
+            let chunk = pb::RangeResponse {
                 kvs: vec![kv],
                 count,
                 ..pb::RangeResponse::default()
             };
-            let piece = pb::RangeStreamResponse {
-                range_response: Some(piece),
+            let chunk = pb::RangeStreamResponse {
+                range_response: Some(chunk),
             };
-            sender.send(Ok(piece)).await.expect("room for two");
+            sender.send(Ok(chunk)).await.expect("room for two");
         }
         Ok(Response::new(ReceiverStream::new(receiver)))
     }
 
     async fn put(&self, _: Request<pb::PutRequest>) -> Result<Response<pb::PutResponse>, Status> {
-        self.answer()
+        self.respond()
     }
 
     async fn delete_range(
         &self,
         _: Request<pb::DeleteRangeRequest>,
     ) -> Result<Response<pb::DeleteRangeResponse>, Status> {
-        self.answer()
+        self.respond()
     }
 
     async fn txn(&self, _: Request<pb::TxnRequest>) -> Result<Response<pb::TxnResponse>, Status> {
-        self.answer()
+        self.respond()
     }
 
     async fn compact(
         &self,
         _: Request<pb::CompactionRequest>,
     ) -> Result<Response<pb::CompactionResponse>, Status> {
-        self.answer()
+        self.respond()
     }
 }
 
@@ -143,8 +143,8 @@ fn txn(writes: bool) -> pb::TxnRequest {
 }
 
 #[tokio::test]
-async fn reads_and_writes_go_on_to_the_next_endpoint_when_the_first_is_dead() {
-    let store = Store::default();
+async fn reads_and_writes_fail_over_from_dead_endpoint() {
+    let store = MockKv::default();
     let endpoints = vec![dead_endpoint().await, store.serve().await];
     let first = client(endpoints.clone());
     first.put(pb::PutRequest::default()).await.expect("a put");
@@ -157,11 +157,11 @@ async fn reads_and_writes_go_on_to_the_next_endpoint_when_the_first_is_dead() {
 }
 
 #[tokio::test]
-async fn a_write_is_never_repeated_once_sent() {
+async fn sent_write_is_never_retried() {
     for writes in 0..3 {
-        let refusing = Store::refusing(usize::MAX, Code::Unavailable);
-        let willing = Store::default();
-        let client = client(vec![refusing.serve().await, willing.serve().await]);
+        let failing = MockKv::failing(usize::MAX, Code::Unavailable);
+        let healthy = MockKv::default();
+        let client = client(vec![failing.serve().await, healthy.serve().await]);
         let error = match writes {
             0 => client.put(pb::PutRequest::default()).await.map(drop),
             1 => client
@@ -172,13 +172,13 @@ async fn a_write_is_never_repeated_once_sent() {
         };
         let error = error.expect_err("the refusal");
         assert_eq!(error.code(), Code::Unavailable);
-        assert_eq!((refusing.calls(), willing.calls()), (1, 0));
+        assert_eq!((failing.calls(), healthy.calls()), (1, 0));
     }
 }
 
 #[tokio::test]
-async fn a_read_is_repeated_while_servers_are_unavailable() {
-    let store = Store::refusing(3, Code::Unavailable);
+async fn read_is_retried_while_servers_are_unavailable() {
+    let store = MockKv::failing(3, Code::Unavailable);
     let client = client(vec![store.serve().await]);
     client
         .range(pb::RangeRequest::default())
@@ -186,24 +186,24 @@ async fn a_read_is_repeated_while_servers_are_unavailable() {
         .expect("the fourth answer");
     assert_eq!(store.calls(), 4);
 
-    let store = Store::refusing(1, Code::Unavailable);
+    let store = MockKv::failing(1, Code::Unavailable);
     let client = self::client(vec![store.serve().await]);
     client.txn(txn(false)).await.expect("the second answer");
     assert_eq!(store.calls(), 2);
 }
 
 #[tokio::test]
-async fn any_other_refusal_of_a_read_is_its_answer() {
-    let refusing = Store::refusing(usize::MAX, Code::OutOfRange);
-    let willing = Store::default();
-    let client = client(vec![refusing.serve().await, willing.serve().await]);
+async fn read_is_not_retried_on_other_errors() {
+    let failing = MockKv::failing(usize::MAX, Code::OutOfRange);
+    let healthy = MockKv::default();
+    let client = client(vec![failing.serve().await, healthy.serve().await]);
     let error = client.range(pb::RangeRequest::default()).await;
     assert_eq!(error.expect_err("the refusal").code(), Code::OutOfRange);
-    assert_eq!((refusing.calls(), willing.calls()), (1, 0));
+    assert_eq!((failing.calls(), healthy.calls()), (1, 0));
 }
 
 #[tokio::test]
-async fn a_call_ends_with_its_timeout_when_nobody_is_there() {
+async fn call_times_out_with_connect_error_when_no_server_is_up() {
     let config = Config {
         endpoints: vec![dead_endpoint().await],
         call_timeout: Some(Duration::from_millis(200)),
@@ -218,7 +218,7 @@ async fn a_call_ends_with_its_timeout_when_nobody_is_there() {
 }
 
 #[tokio::test]
-async fn a_call_that_was_sent_never_says_that_nothing_was() {
+async fn sent_call_times_out_with_deadline_error() {
     let silent = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = silent.local_addr().expect("bound");
     tokio::spawn(async move {
@@ -240,26 +240,26 @@ async fn a_call_that_was_sent_never_says_that_nothing_was() {
 }
 
 #[tokio::test]
-async fn the_pieces_of_a_streamed_range_are_put_together() {
-    let client = client(vec![Store::default().serve().await]);
-    let whole = client
+async fn range_stream_chunks_are_merged() {
+    let client = client(vec![MockKv::default().serve().await]);
+    let merged = client
         .range_stream(pb::RangeRequest::default())
         .await
         .expect("a range");
-    let keys: Vec<&[u8]> = whole.kvs.iter().map(|kv| &kv.key[..]).collect();
-    assert_eq!((keys, whole.count), (vec![&b"a"[..], &b"b"[..]], 2));
+    let keys: Vec<&[u8]> = merged.kvs.iter().map(|kv| &kv.key[..]).collect();
+    assert_eq!((keys, merged.count), (vec![&b"a"[..], &b"b"[..]], 2));
 }
 
 /// Confirms each watcher, sends it one event at revision 7, and breaks the first stream.
 #[derive(Clone, Debug)]
-struct Watched {
+struct MockWatch {
     streams: Arc<AtomicUsize>,
     /// The start revisions that were asked for.
-    asked: mpsc::UnboundedSender<i64>,
+    start_revisions: mpsc::UnboundedSender<i64>,
 }
 
 #[tonic::async_trait]
-impl Watch for Watched {
+impl Watch for MockWatch {
     type WatchStream = ReceiverStream<Result<pb::WatchResponse, Status>>;
 
     async fn watch(
@@ -269,14 +269,16 @@ impl Watch for Watched {
         let is_first = self.streams.fetch_add(1, Ordering::SeqCst) == 0;
         let mut requests = request.into_inner();
         let (sender, receiver) = mpsc::channel(8);
-        let asked = self.asked.clone();
+        let start_revisions = self.start_revisions.clone();
         tokio::spawn(async move {
             while let Ok(Some(request)) = requests.message().await {
                 let Some(RequestUnion::CreateRequest(create)) = request.request_union else {
                     continue;
                 };
-                asked.send(create.start_revision).expect("the test listens");
-                let mut answers = vec![pb::WatchResponse {
+                start_revisions
+                    .send(create.start_revision)
+                    .expect("the test listens");
+                let mut responses = vec![pb::WatchResponse {
                     created: true,
                     ..pb::WatchResponse::default()
                 }];
@@ -285,15 +287,15 @@ impl Watch for Watched {
                     mod_revision: create.start_revision,
                     ..KeyValue::default()
                 };
-                answers.push(pb::WatchResponse {
+                responses.push(pb::WatchResponse {
                     events: vec![Event {
                         kv: Some(kv),
                         ..Event::default()
                     }],
                     ..pb::WatchResponse::default()
                 });
-                for answer in answers {
-                    let _ = sender.send(Ok(answer)).await;
+                for response in responses {
+                    let _ = sender.send(Ok(response)).await;
                 }
                 if is_first {
                     let _ = sender.send(Err(Status::unavailable("going down"))).await;
@@ -306,15 +308,15 @@ impl Watch for Watched {
 }
 
 #[tokio::test]
-async fn a_watch_goes_on_after_the_last_revision_seen_when_its_stream_breaks() {
-    let (asked, mut revisions) = mpsc::unbounded_channel();
-    let watched = Watched {
+async fn watch_resumes_after_last_revision_when_stream_breaks() {
+    let (start_revisions, mut revisions) = mpsc::unbounded_channel();
+    let service = MockWatch {
         streams: Arc::default(),
-        asked,
+        start_revisions,
     };
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let endpoint = listener.local_addr().expect("bound").to_string();
-    let server = Server::builder().add_service(WatchServer::new(watched));
+    let server = Server::builder().add_service(WatchServer::new(service));
     tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
 
     let client = client(vec![endpoint.parse().expect("an endpoint")]);

@@ -17,7 +17,9 @@ use quorate_core::boundary::Peer;
 use quorate_core::{ClusterId, LeaseId, MemberId, Revision};
 use quorate_net::grpc::etcdserverpb::kv_client::KvClient;
 use quorate_net::grpc::etcdserverpb::lease_client::LeaseClient;
-use quorate_net::peer::{Endpoint, Identity, PeerClient, PeerEvent, Service, Transport, Wire};
+use quorate_net::peer::{
+    Endpoint, Identity, PeerClient, PeerEvent, Service, Transport, TransportConfig,
+};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::raftpb::{EntryType, Message, MessageType};
 use tokio::net::TcpListener;
@@ -27,10 +29,10 @@ use tokio::time::{interval, sleep, timeout};
 
 use self::fixed_node::FixedNode;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Longer than our side keeps a stream on which etcd is silent. (etcd 3.7 itself has no such deadline in effect.)
-const IDLE: Duration = Duration::from_secs(7);
+const IDLE_PERIOD: Duration = Duration::from_secs(7);
 
 /// A running etcd; it ends with the test.
 struct Etcd {
@@ -111,7 +113,7 @@ struct Follower {
 impl Follower {
     /// Answers until `done`.
     async fn follow(&mut self, done: impl Future<Output = ()>) {
-        let mut done = std::pin::pin!(timeout(PATIENCE, done));
+        let mut done = std::pin::pin!(timeout(TEST_TIMEOUT, done));
         loop {
             tokio::select! {
                 result = &mut done => return result.expect("done within patience"),
@@ -126,10 +128,10 @@ impl Follower {
             PeerEvent::Unreachable(_) => return,
             PeerEvent::Removed { by } => panic!("removed by {by:?}"),
         };
-        let Some((kind, index)) = self.answer(&message) else {
+        let Some((kind, index)) = self.response_to(&message) else {
             return;
         };
-        let answer = Message {
+        let response = Message {
             r#type: kind.into(),
             to: message.from,
             from: self.id.0,
@@ -142,16 +144,17 @@ impl Follower {
             },
             ..Message::default()
         };
-        self.transport.send(vec![(MemberId(message.from), answer)]);
+        self.transport
+            .send(vec![(MemberId(message.from), response)]);
     }
 
-    fn answer(&mut self, message: &Message) -> Option<(MessageType, u64)> {
+    fn response_to(&mut self, message: &Message) -> Option<(MessageType, u64)> {
         match message.r#type() {
             MessageType::MsgPreVote => Some((MessageType::MsgPreVoteResp, 0)),
             MessageType::MsgVote => Some((MessageType::MsgVoteResp, 0)),
             MessageType::MsgHeartbeat => Some((MessageType::MsgHeartbeatResp, 0)),
             MessageType::MsgApp => {
-                self.note_puts(message);
+                self.record_puts(message);
                 Some((
                     MessageType::MsgAppResp,
                     message.index + message.entries.len() as u64,
@@ -161,7 +164,7 @@ impl Follower {
         }
     }
 
-    fn note_puts(&mut self, message: &Message) {
+    fn record_puts(&mut self, message: &Message) {
         for (position, entry) in message.entries.iter().enumerate() {
             assert_eq!(
                 entry.index,
@@ -184,29 +187,29 @@ impl Follower {
 }
 
 /// The cluster and the ids that etcd gave itself and us.
-async fn learn_ids(at: &Endpoint, our_url: &str) -> (ClusterId, MemberId, MemberId) {
-    let client = PeerClient::new(&Wire::new(Duration::from_secs(1)));
+async fn learn_ids(endpoint: &Endpoint, our_url: &str) -> (ClusterId, MemberId, MemberId) {
+    let client = PeerClient::new(&TransportConfig::new(Duration::from_secs(1)));
     let mut attempts = interval(Duration::from_millis(20));
-    let learnt = timeout(PATIENCE, async {
+    let ids = timeout(TEST_TIMEOUT, async {
         loop {
             attempts.tick().await;
-            if let Ok((cluster, members)) = client.members(at).await {
-                let (ours, theirs): (Vec<_>, Vec<_>) = members
+            if let Ok((cluster, members)) = client.members(endpoint).await {
+                let (ours, etcd_members): (Vec<_>, Vec<_>) = members
                     .into_iter()
                     .partition(|member| member.peer_urls == [our_url]);
-                return (cluster, MemberId(ours[0].id), MemberId(theirs[0].id));
+                return (cluster, MemberId(ours[0].id), MemberId(etcd_members[0].id));
             }
         }
     });
-    learnt.await.expect("etcd answers")
+    ids.await.expect("etcd answers")
 }
 
 async fn join() -> (Etcd, Follower, MemberId) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let our_url = format!("http://{}", listener.local_addr().expect("bound"));
     let etcd = Etcd::start(&our_url).await;
-    let at = Endpoint::parse(&etcd.peer_url).expect("a URL");
-    let (cluster, id, theirs) = learn_ids(&at, &our_url).await;
+    let endpoint = Endpoint::parse(&etcd.peer_url).expect("a URL");
+    let (cluster, id, etcd_id) = learn_ids(&endpoint, &our_url).await;
 
     let (sender, events) = mpsc::unbounded_channel();
     let identity = Identity {
@@ -217,7 +220,7 @@ async fn join() -> (Etcd, Follower, MemberId) {
     };
     let transport = Transport::new(
         identity,
-        Wire::new(Duration::from_secs(1)),
+        TransportConfig::new(Duration::from_secs(1)),
         Handle::current(),
         move |batch| {
             for event in batch {
@@ -227,7 +230,7 @@ async fn join() -> (Etcd, Follower, MemberId) {
     );
     let transport = Arc::new(transport);
     transport.update_peers(vec![Peer {
-        member: theirs,
+        member: etcd_id,
         peer_urls: vec![etcd.peer_url.clone()],
     }]);
     let service = Arc::new(Service::new(
@@ -243,26 +246,26 @@ async fn join() -> (Etcd, Follower, MemberId) {
             events,
             puts: Vec::new(),
         },
-        theirs,
+        etcd_id,
     )
 }
 
 #[tokio::test]
-async fn a_real_etcd_leads_us_over_both_streams() {
+async fn etcd_leader_replicates_over_both_streams() {
     if std::env::var_os("ETCD").is_none() {
         eprintln!("nothing to talk to: ETCD names no real etcd 3.7");
         return;
     }
     const PUTS: usize = 300;
-    let (etcd, mut follower, theirs) = join().await;
+    let (etcd, mut follower, etcd_id) = join().await;
     let transport = Arc::clone(&follower.transport);
 
     let client_url = etcd.client_url.clone();
     follower
         .follow(async {
-            let mut looks = interval(Duration::from_millis(10));
+            let mut ticker = interval(Duration::from_millis(10));
             while transport.statuses()[0].streams != [true, true] {
-                looks.tick().await;
+                ticker.tick().await;
             }
             let mut kv = KvClient::connect(client_url.clone())
                 .await
@@ -302,21 +305,24 @@ async fn a_real_etcd_leads_us_over_both_streams() {
                     .id,
             );
             assert_eq!(
-                transport.lease_renew(theirs, lease).await.expect("renewed"),
+                transport
+                    .lease_renew(etcd_id, lease)
+                    .await
+                    .expect("renewed"),
                 60
             );
-            let answer = transport
-                .lease_time_to_live(theirs, lease, true)
+            let response = transport
+                .lease_time_to_live(etcd_id, lease, true)
                 .await
                 .expect("known");
-            assert_eq!(answer.granted_ttl, 60);
+            assert_eq!(response.granted_ttl, 60);
             let unknown = transport
-                .lease_renew(theirs, LeaseId(1))
+                .lease_renew(etcd_id, LeaseId(1))
                 .await
                 .expect_err("unknown");
             assert_eq!(unknown.to_string(), "not found: lease not found");
 
-            let at = &transport.endpoints(theirs)[0];
+            let at = &transport.endpoints(etcd_id)[0];
             let cluster = transport.identity().cluster;
             let hash = transport
                 .client()
@@ -339,7 +345,7 @@ async fn a_real_etcd_leads_us_over_both_streams() {
                     .is_some_and(|versions| versions.server.starts_with("3.7."))
             );
 
-            sleep(IDLE).await;
+            sleep(IDLE_PERIOD).await;
         })
         .await;
     let status = transport.statuses()[0];
@@ -349,7 +355,7 @@ async fn a_real_etcd_leads_us_over_both_streams() {
     );
     assert!(status.healthy && status.round_trip.is_some());
     let log = etcd.log();
-    for complaint in ["lost TCP streaming connection", "became inactive", "panic"] {
-        assert!(!log.contains(complaint), "etcd logs {complaint:?}:\n{log}");
+    for pattern in ["lost TCP streaming connection", "became inactive", "panic"] {
+        assert!(!log.contains(pattern), "etcd logs {pattern:?}:\n{log}");
     }
 }

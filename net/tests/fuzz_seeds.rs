@@ -4,7 +4,7 @@
 mod targets;
 
 #[test]
-fn peer_frames_survive_their_seeds() {
+fn peer_frames_passes_on_saved_inputs() {
     let directory = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/seeds/peer_frames");
     let mut replayed = 0;
     for file in std::fs::read_dir(&directory).expect("the target has seeds") {

@@ -94,7 +94,7 @@ async fn start() -> SocketAddr {
 }
 
 #[tokio::test]
-async fn stubs_speak_to_each_other() {
+async fn unary_and_streaming_calls_round_trip() {
     let mut client = KvClient::connect(format!("http://{}", start().await))
         .await
         .expect("connects");
@@ -102,12 +102,12 @@ async fn stubs_speak_to_each_other() {
         key: "k".into(),
         ..Default::default()
     };
-    let answer = client
+    let response = client
         .range(request.clone())
         .await
         .expect("answers")
         .into_inner();
-    assert_eq!(answer, echo("k".into()));
+    assert_eq!(response, echo("k".into()));
 
     let stream = client
         .range_stream(request)
@@ -122,7 +122,7 @@ async fn stubs_speak_to_each_other() {
 }
 
 #[tokio::test]
-async fn a_request_above_the_servers_limit_is_refused() {
+async fn oversized_request_is_rejected() {
     let mut client = KvClient::connect(format!("http://{}", start().await))
         .await
         .expect("connects");
@@ -135,25 +135,25 @@ async fn a_request_above_the_servers_limit_is_refused() {
         .put(put(DECODE_BYTES_MAX / 2))
         .await
         .expect("is within the limit");
-    let refused = client
+    let error = client
         .put(put(DECODE_BYTES_MAX))
         .await
         .expect_err("is above the limit");
-    assert_eq!(refused.code(), Code::OutOfRange);
+    assert_eq!(error.code(), Code::OutOfRange);
 }
 
 #[tokio::test]
-async fn health_shows_what_was_reported() {
+async fn health_check_returns_reported_status() {
     let channel = tonic::transport::Endpoint::from_shared(format!("http://{}", start().await))
         .expect("a URL");
     let mut client = HealthClient::new(channel.connect().await.expect("connects"));
-    let answer = client
+    let response = client
         .check(HealthCheckRequest::default())
         .await
         .expect("answers")
         .into_inner();
     assert_eq!(
-        answer.status,
+        response.status,
         i32::from(quorate_net::grpc::health::HealthStatus::NotServing)
     );
 }

@@ -19,17 +19,17 @@ const SETTINGS: u8 = 4;
 const PING: u8 = 6;
 
 /// Answers no call; says how long after the first one the client tested the connection.
-async fn first_test(listener: UnixListener) -> Duration {
+async fn time_to_first_ping(listener: UnixListener) -> Duration {
     let (mut stream, _) = listener.accept().await.expect("a client");
     let mut preface = [0; 24];
     stream.read_exact(&mut preface).await.expect("HTTP/2");
     let settings = [0, 0, 0, SETTINGS, 0, 0, 0, 0, 0];
     stream.write_all(&settings).await.expect("it listens");
-    let mut asked = None;
+    let mut call_started = None;
     loop {
         match next_frame(&mut stream).await {
-            HEADERS => asked = Some(Instant::now()),
-            PING => return asked.expect("a call is under way").elapsed(),
+            HEADERS => call_started = Some(Instant::now()),
+            PING => return call_started.expect("a call is under way").elapsed(),
             _ => {}
         }
     }
@@ -46,15 +46,15 @@ async fn next_frame(stream: &mut UnixStream) -> u8 {
 }
 
 /// When a connection is tested whose call gets no answer, or `None` if it is not within an hour.
-async fn tested_after(interval: Duration) -> Option<Duration> {
-    let folder = tempfile::tempdir().expect("a folder");
-    let socket = folder.path().join("s");
+async fn ping_delay(interval: Duration) -> Option<Duration> {
+    let directory = tempfile::tempdir().expect("a folder");
+    let socket = directory.path().join("s");
     let listener = UnixListener::bind(&socket).expect("a socket");
     let client = client(&socket, interval);
     tokio::select! {
-        tested = first_test(listener) => Some(tested),
-        answer = client.range(pb::RangeRequest::default()) => {
-            answer.expect_err("nobody answers");
+        delay = time_to_first_ping(listener) => Some(delay),
+        response = client.range(pb::RangeRequest::default()) => {
+            response.expect_err("nobody answers");
             None
         }
     }
@@ -72,16 +72,16 @@ fn client(socket: &Path, interval: Duration) -> Client {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_connection_is_never_tested_more_often_than_members_allow() {
+async fn ping_interval_is_at_least_ten_seconds() {
     let seconds = Duration::from_secs;
-    for (asked, expected) in [(2, 10), (10, 10), (30, 30)] {
-        let tested = tested_after(seconds(asked)).await.expect("it is tested");
+    for (configured, expected) in [(2, 10), (10, 10), (30, 30)] {
+        let delay = ping_delay(seconds(configured)).await.expect("it is tested");
         let expected = seconds(expected)..seconds(expected + 1);
-        assert!(expected.contains(&tested), "{asked} s: {tested:?}");
+        assert!(expected.contains(&delay), "{configured} s: {delay:?}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_interval_of_zero_tests_nothing() {
-    assert_eq!(tested_after(Duration::ZERO).await, None);
+async fn zero_interval_disables_pings() {
+    assert_eq!(ping_delay(Duration::ZERO).await, None);
 }

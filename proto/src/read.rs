@@ -60,11 +60,11 @@ pub fn decode<M: Fields>(bytes: impl Into<Bytes>) -> Result<M, ReadError> {
 /// If Go would refuse it, or at the limit.
 pub fn decode_within<M: Fields>(levels_max: u32, bytes: impl Into<Bytes>) -> Result<M, ReadError> {
     let bytes = bytes.into();
-    M::decode(bytes.clone()).or_else(|error| decode_patiently(levels_max, bytes, error))
+    M::decode(bytes.clone()).or_else(|error| decode_fallback(levels_max, bytes, error))
 }
 
 #[cold]
-fn decode_patiently<M: Fields>(
+fn decode_fallback<M: Fields>(
     levels_max: u32,
     bytes: Bytes,
     error: DecodeError,
@@ -108,7 +108,7 @@ pub enum Wire {
 }
 
 impl Wire {
-    fn fits(self, wire_type: WireType) -> bool {
+    fn accepts(self, wire_type: WireType) -> bool {
         match wire_type {
             WireType::Varint => matches!(self, Self::Varint | Self::VarintList),
             WireType::SixtyFourBit => matches!(self, Self::EightBytes | Self::EightBytesList),
@@ -142,8 +142,10 @@ fn merge<M: Fields>(message: &mut M, mut bytes: Bytes, levels: u32) -> Result<()
     while bytes.has_remaining() {
         let (tag, wire_type) = decode_key(&mut bytes)?;
         match M::wire(tag) {
-            wire if !wire.fits(wire_type) => skip(tag, wire_type, &mut bytes)?,
-            Wire::Message => message.merge_message(tag, take(&mut bytes)?, levels)?,
+            wire if !wire.accepts(wire_type) => skip(tag, wire_type, &mut bytes)?,
+            Wire::Message => {
+                message.merge_message(tag, take_length_delimited(&mut bytes)?, levels)?
+            }
             _ => message.merge_field(tag, wire_type, &mut bytes, DecodeContext::default())?,
         }
     }
@@ -160,7 +162,7 @@ fn merge_next<M: Fields>(list: &mut Vec<M>, bytes: Bytes, levels: u32) -> Result
 }
 
 /// The bytes after a length.
-fn take(bytes: &mut Bytes) -> Result<Bytes, Trouble> {
+fn take_length_delimited(bytes: &mut Bytes) -> Result<Bytes, Trouble> {
     let length = prost::decode_length_delimiter(&mut *bytes)?;
     if length > bytes.len() {
         return Err(Trouble::Malformed);

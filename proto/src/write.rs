@@ -10,7 +10,7 @@ use crate::etcdserverpb::request_op::Request;
 use crate::etcdserverpb::{InternalRaftRequest, RequestOp, TxnRequest};
 
 /// The longest head of a message: a number below 16, and a length.
-const HEAD_BYTES_MAX: usize = 11;
+const HEADER_BYTES_MAX: usize = 11;
 
 const TXN_IN_ENTRY: u8 = 6;
 const TXN_COMPARE: u8 = 1;
@@ -26,78 +26,78 @@ pub fn encode_entry(mut request: InternalRaftRequest) -> Vec<u8> {
     let Some(txn) = request.txn.take() else {
         return request.encode_to_vec();
     };
-    let rest = request.encoded_len();
-    let room = HEAD_BYTES_MAX + txn.encoded_len() + rest;
-    let mut written = Backwards {
-        buffer: vec![0; room],
-        start: room,
+    let other_fields_len = request.encoded_len();
+    let capacity = HEADER_BYTES_MAX + txn.encoded_len() + other_fields_len;
+    let mut encoder = ReverseEncoder {
+        buffer: vec![0; capacity],
+        start: capacity,
     };
-    written.message(&request);
-    written.txn(&txn);
-    written.head(TXN_IN_ENTRY, room - rest);
-    written.buffer.split_off(written.start)
+    encoder.prepend_message(&request);
+    encoder.prepend_txn(&txn);
+    encoder.prepend_header(TXN_IN_ENTRY, capacity - other_fields_len);
+    encoder.buffer.split_off(encoder.start)
 }
 
 /// A buffer that is filled from its end.
-struct Backwards {
+struct ReverseEncoder {
     buffer: Vec<u8>,
     /// Where what is written begins.
     start: usize,
 }
 
-impl Backwards {
-    fn txn(&mut self, txn: &TxnRequest) {
-        for (number, list) in [(TXN_FAILURE, &txn.failure), (TXN_SUCCESS, &txn.success)] {
+impl ReverseEncoder {
+    fn prepend_txn(&mut self, txn: &TxnRequest) {
+        for (tag, list) in [(TXN_FAILURE, &txn.failure), (TXN_SUCCESS, &txn.success)] {
             for operation in list.iter().rev() {
                 let end = self.start;
-                self.operation(operation);
-                self.head(number, end);
+                self.prepend_operation(operation);
+                self.prepend_header(tag, end);
             }
         }
         for compare in txn.compare.iter().rev() {
             let end = self.start;
-            self.message(compare);
-            self.head(TXN_COMPARE, end);
+            self.prepend_message(compare);
+            self.prepend_header(TXN_COMPARE, end);
         }
     }
 
-    fn operation(&mut self, operation: &RequestOp) {
+    fn prepend_operation(&mut self, operation: &RequestOp) {
         let end = self.start;
-        let number = match &operation.request {
+        let tag = match &operation.request {
             None => return,
             Some(Request::RequestRange(range)) => {
-                self.message(range);
+                self.prepend_message(range);
                 OPERATION_RANGE
             }
             Some(Request::RequestPut(put)) => {
-                self.message(put);
+                self.prepend_message(put);
                 OPERATION_PUT
             }
             Some(Request::RequestDeleteRange(delete)) => {
-                self.message(delete);
+                self.prepend_message(delete);
                 OPERATION_DELETE_RANGE
             }
             Some(Request::RequestTxn(txn)) => {
-                self.txn(txn);
+                self.prepend_txn(txn);
                 OPERATION_TXN
             }
         };
-        self.head(number, end);
+        self.prepend_header(tag, end);
     }
 
-    fn message(&mut self, message: &impl Message) {
+    fn prepend_message(&mut self, message: &impl Message) {
         let end = self.start;
         self.start -= message.encoded_len();
-        let mut room = &mut self.buffer[self.start..end];
-        message.encode_raw(&mut room);
+        let mut target = &mut self.buffer[self.start..end];
+        message.encode_raw(&mut target);
     }
 
     /// Puts number and length in front of what was written since `end`.
-    fn head(&mut self, number: u8, end: usize) {
+    fn prepend_header(&mut self, tag: u8, end: usize) {
         let length = end - self.start;
         self.start -= 1 + prost::length_delimiter_len(length);
-        self.buffer[self.start] = number << 3 | 2;
-        let mut room = &mut self.buffer[self.start + 1..];
-        prost::encode_length_delimiter(length, &mut room).expect("there is room for it");
+        self.buffer[self.start] = tag << 3 | 2;
+        let mut target = &mut self.buffer[self.start + 1..];
+        prost::encode_length_delimiter(length, &mut target).expect("there is room for it");
     }
 }

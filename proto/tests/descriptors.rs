@@ -12,7 +12,7 @@ use prost_types::{
 };
 
 #[test]
-fn every_number_and_name_is_etcds() {
+fn field_numbers_and_names_match_etcd() {
     expect_file!["wire_numbers.txt"].assert_eq(&render_all());
 }
 

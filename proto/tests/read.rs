@@ -15,33 +15,33 @@ use quorate_proto::read::{Fields, LEVELS_MAX, ReadError, decode};
 /// unknown ones: kind, bytes, and whether they were `read` and as what. Half of the known numbers have another type
 /// than they should.
 #[test]
-fn random_fields_are_read_as_go_reads_them() {
-    let mut differ = Vec::new();
+fn random_inputs_decode_as_in_go() {
+    let mut mismatches = Vec::new();
     for line in include_str!("go_reads.txt").lines() {
-        let words: Vec<&str> = line.split(' ').collect();
-        let bytes = Bytes::from(unhex(words[1]));
-        let read = match words[0] {
-            "InternalRaftRequest" => again::<InternalRaftRequest>(bytes),
-            "TxnRequest" => again::<TxnRequest>(bytes),
-            "TxnResponse" => again::<TxnResponse>(bytes),
-            "WatchRequest" => again::<WatchRequest>(bytes),
+        let fields: Vec<&str> = line.split(' ').collect();
+        let bytes = Bytes::from(unhex(fields[1]));
+        let read = match fields[0] {
+            "InternalRaftRequest" => reencode::<InternalRaftRequest>(bytes),
+            "TxnRequest" => reencode::<TxnRequest>(bytes),
+            "TxnResponse" => reencode::<TxnResponse>(bytes),
+            "WatchRequest" => reencode::<WatchRequest>(bytes),
             other => panic!("no kind {other}"),
         };
-        if read != (words[2] == "read").then(|| unhex(words[3])) {
-            differ.push(format!("{line}: {read:02x?}"));
+        if read != (fields[2] == "read").then(|| unhex(fields[3])) {
+            mismatches.push(format!("{line}: {read:02x?}"));
         }
     }
-    assert!(differ.is_empty(), "{}", differ.join("\n"));
+    assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
 }
 
-fn again<M: Fields>(bytes: Bytes) -> Option<Vec<u8>> {
+fn reencode<M: Fields>(bytes: Bytes) -> Option<Vec<u8>> {
     decode::<M>(bytes)
         .ok()
         .map(|message| message.encode_to_vec())
 }
 
 #[test]
-fn a_field_of_another_type_than_it_should_have_is_skipped() {
+fn field_with_the_wrong_wire_type_is_skipped() {
     let put = PutRequest {
         key: "k".into(),
         value: "v".into(),
@@ -53,7 +53,7 @@ fn a_field_of_another_type_than_it_should_have_is_skipped() {
 }
 
 #[test]
-fn bytes_are_slices_of_the_input_also_when_it_is_read_twice() {
+fn fallback_decoder_does_not_copy_bytes_fields() {
     let bytes = Bytes::from_static(b"\x0a\x03key\x12\x05value\x08\x01");
     let put: PutRequest = decode(bytes.clone()).unwrap();
     assert!(bytes.as_ptr_range().contains(&put.key.as_ptr()));
@@ -86,16 +86,16 @@ fn nested_transactions_are_read_up_to_the_limit() {
 }
 
 #[test]
-fn entries_are_written_as_prost_writes_them() {
+fn encode_entry_is_equivalent_to_prost() {
     for line in include_str!("go_reads.txt").lines() {
-        let words: Vec<&str> = line.split(' ').collect();
-        if words[2] == "refused" {
+        let fields: Vec<&str> = line.split(' ').collect();
+        if fields[2] == "refused" {
             continue;
         }
-        let request = match words[0] {
-            "InternalRaftRequest" => decode(unhex(words[1])).unwrap(),
+        let request = match fields[0] {
+            "InternalRaftRequest" => decode(unhex(fields[1])).unwrap(),
             "TxnRequest" => InternalRaftRequest {
-                txn: Some(decode(unhex(words[1])).unwrap()),
+                txn: Some(decode(unhex(fields[1])).unwrap()),
                 header: Some(RequestHeader {
                     id: 7,
                     ..RequestHeader::default()
@@ -112,7 +112,7 @@ fn entries_are_written_as_prost_writes_them() {
 }
 
 #[test]
-fn a_deep_entry_with_many_keys_is_written_whole() {
+fn deeply_nested_entry_with_many_keys_round_trips() {
     // Each of these keys would be asked for its length 500 times by prost.
     let put = |key: usize| RequestOp {
         request: Some(Request::RequestPut(PutRequest {
@@ -140,7 +140,7 @@ fn a_deep_entry_with_many_keys_is_written_whole() {
 }
 
 #[test]
-fn a_list_in_a_list_is_the_only_way_down() {
+fn nested_helper_matches_prost_encoding() {
     // Guards the numbers that `nested` is called with.
     let txn = TxnRequest {
         success: vec![RequestOp {
@@ -159,7 +159,7 @@ fn a_list_in_a_list_is_the_only_way_down() {
 }
 
 #[test]
-fn groups_that_nobody_knows_are_passed_over_without_recursion() {
+fn unknown_groups_are_skipped_without_recursion() {
     let groups = |depth: usize| [vec![0x7b; depth], vec![0x7c; depth]].concat();
     assert_eq!(decode(groups(10_000)), Ok(PutRequest::default()));
     assert_eq!(
@@ -177,18 +177,18 @@ fn groups_that_nobody_knows_are_passed_over_without_recursion() {
 }
 
 /// A message in field `list` of which stands another one, and in its field `choice` one like the first, and so on.
-fn nested(list: u8, choice: u8, depth: usize) -> Vec<u8> {
-    let mut backwards = Vec::new();
+fn nested(list: u8, oneof: u8, depth: usize) -> Vec<u8> {
+    let mut reversed = Vec::new();
     for _ in 0..depth {
-        for field in [choice, list] {
+        for field in [oneof, list] {
             let mut length = Vec::new();
-            prost::encode_length_delimiter(backwards.len(), &mut length).unwrap();
-            backwards.extend(length.iter().rev());
-            backwards.push(field << 3 | 2);
+            prost::encode_length_delimiter(reversed.len(), &mut length).unwrap();
+            reversed.extend(length.iter().rev());
+            reversed.push(field << 3 | 2);
         }
     }
-    backwards.reverse();
-    backwards
+    reversed.reverse();
+    reversed
 }
 
 fn unhex(text: &str) -> Vec<u8> {

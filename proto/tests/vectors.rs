@@ -56,7 +56,7 @@ fn fresh_wal_snapshot_at_zero() {
 }
 
 #[test]
-fn fresh_wal_founding_conf_change() {
+fn fresh_wal_initial_conf_change() {
     let change = ConfChange::new(
         0,
         ConfChangeType::ConfChangeAddNode,

@@ -16,13 +16,13 @@ use mimalloc as _;
 use rustix::process::{Resource, getrlimit};
 
 /// How often a thread is looked at.
-const INTERVAL: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A thread that has worked for less than this since the last look rests.
-const RESTING: Duration = Duration::from_millis(10);
+const IDLE_CPU_TIME_MAX: Duration = Duration::from_millis(10);
 
 /// To collect costs a millisecond or a few: not for less work than this.
-const WORTH: Duration = Duration::from_millis(50);
+const COLLECT_CPU_TIME_MIN: Duration = Duration::from_millis(50);
 
 /// `mi_option_arena_reserve` of `mimalloc.h`: the KiB of address space that are reserved at a time.
 const OPTION_ARENA_RESERVE: c_int = 23;
@@ -99,65 +99,66 @@ pub(crate) fn release_free_memory() {
 
 /// What is known of the work of one thread.
 #[derive(Debug)]
-pub(crate) struct Rest {
-    look_at: Instant,
+pub(crate) struct IdleCollector {
+    next_check: Instant,
     /// Processor time that it had used at the last look.
-    seen: Duration,
+    cpu_at_last_check: Duration,
     /// Processor time that it had used when its memory was given back.
-    collected: Duration,
+    cpu_at_last_collect: Duration,
 }
 
-impl Rest {
+impl IdleCollector {
     pub(crate) fn new() -> Self {
         Self {
-            look_at: Instant::now(),
-            seen: Duration::ZERO,
-            collected: Duration::ZERO,
+            next_check: Instant::now(),
+            cpu_at_last_check: Duration::ZERO,
+            cpu_at_last_collect: Duration::ZERO,
         }
     }
 
     /// When the next look is due.
-    pub(crate) fn look_at(&self) -> Instant {
-        self.look_at
+    pub(crate) fn next_check(&self) -> Instant {
+        self.next_check
     }
 
     /// Gives back the calling thread's free memory if it has worked and does so no more. Call it when there is nothing to
     /// do, as often as you like.
-    pub(crate) fn look(&mut self) {
+    pub(crate) fn collect_if_idle(&mut self) {
         let now = Instant::now();
-        if now < self.look_at {
+        if now < self.next_check {
             return;
         }
-        self.look_at = now + INTERVAL;
-        if self.begins(processor_time()) {
+        self.next_check = now + CHECK_INTERVAL;
+        if self.should_collect(thread_cpu_time()) {
             mi_collect(true);
         }
     }
 
     /// Whether a thread that has used so much processor time in all begins to rest.
-    fn begins(&mut self, used: Duration) -> bool {
-        let since_look = used.saturating_sub(self.seen);
-        self.seen = used;
-        let begins = since_look < RESTING && used.saturating_sub(self.collected) >= WORTH;
-        if begins {
-            self.collected = used;
+    fn should_collect(&mut self, cpu_time: Duration) -> bool {
+        let since_check = cpu_time.saturating_sub(self.cpu_at_last_check);
+        self.cpu_at_last_check = cpu_time;
+        let should_collect = since_check < IDLE_CPU_TIME_MAX
+            && cpu_time.saturating_sub(self.cpu_at_last_collect) >= COLLECT_CPU_TIME_MIN;
+        if should_collect {
+            self.cpu_at_last_collect = cpu_time;
         }
-        begins
+        should_collect
     }
 }
 
 /// Looks at the thread of a runtime from one of its tasks.
-pub(crate) async fn rest_forever() {
-    let mut rest = Rest::new();
-    let mut interval = tokio::time::interval(INTERVAL);
+pub(crate) async fn collect_when_idle() {
+    let mut collector = IdleCollector::new();
+    let mut interval = tokio::time::interval(CHECK_INTERVAL);
     loop {
         interval.tick().await;
-        rest.look();
+        collector.collect_if_idle();
     }
 }
 
 /// What the calling thread has used; nothing where the system does not say.
-fn processor_time() -> Duration {
+fn thread_cpu_time() -> Duration {
     let times = fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
     let first = times.split(' ').next().and_then(|time| time.parse().ok());
     Duration::from_nanos(first.unwrap_or_default())
@@ -168,15 +169,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_thread_rests_once_after_work_that_was_worth_it() {
-        let mut rest = Rest::new();
-        let mut begins = |milliseconds| rest.begins(Duration::from_millis(milliseconds));
-        assert!(!begins(9), "it has done next to nothing");
-        assert!(!begins(900), "it works");
-        assert!(begins(905));
-        assert!(!begins(910), "it rests already");
-        assert!((1..5).all(|look| !begins(910 + 9 * look)));
-        assert!(begins(955), "little by little it has worked again");
+    fn collects_once_when_a_thread_goes_idle_after_enough_work() {
+        let mut collector = IdleCollector::new();
+        let mut should_collect =
+            |milliseconds| collector.should_collect(Duration::from_millis(milliseconds));
+        assert!(!should_collect(9), "it has done next to nothing");
+        assert!(!should_collect(900), "it works");
+        assert!(should_collect(905));
+        assert!(!should_collect(910), "it rests already");
+        assert!((1..5).all(|check| !should_collect(910 + 9 * check)));
+        assert!(should_collect(955), "little by little it has worked again");
     }
 
     /// Pins the format of the statistics, which a new mimalloc may change.
@@ -190,8 +192,8 @@ mod tests {
     }
 
     #[test]
-    fn the_system_tells_what_a_thread_has_used() {
-        let before = processor_time();
-        while processor_time() < before + Duration::from_millis(1) {}
+    fn thread_cpu_time_advances() {
+        let before = thread_cpu_time();
+        while thread_cpu_time() < before + Duration::from_millis(1) {}
     }
 }

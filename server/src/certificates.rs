@@ -33,18 +33,21 @@ pub(crate) fn files(config: &Config) -> Vec<(&'static str, PathBuf)> {
             continue;
         }
         if security.info.is_empty() && security.auto_tls {
-            files.push((side, made_in(&config.data_dir, side).join("cert.pem")));
+            files.push((
+                side,
+                auto_tls_directory(&config.data_dir, side).join("cert.pem"),
+            ));
         }
         let info = &security.info;
-        let named = [&info.cert_file, &info.client_cert_file]
+        let configured = [&info.cert_file, &info.client_cert_file]
             .into_iter()
             .filter(|name| !name.is_empty());
-        files.extend(named.map(|name| (side, PathBuf::from(name))));
+        files.extend(configured.map(|name| (side, PathBuf::from(name))));
     }
     files
 }
 
-fn made_in(data_dir: &Path, side: &str) -> PathBuf {
+fn auto_tls_directory(data_dir: &Path, side: &str) -> PathBuf {
     data_dir.join("fixtures").join(side)
 }
 
@@ -64,14 +67,17 @@ pub(crate) fn settings<'a>(
             .filter(|url| !url.scheme.is_unix())
             .map(|url| url.host.clone())
             .collect();
-        let made =
-            self_signed::certificate(&made_in(data_dir, side), &hosts, security.certificate_years)?;
+        let generated = self_signed::certificate(
+            &auto_tls_directory(data_dir, side),
+            &hosts,
+            security.certificate_years,
+        )?;
         // As in etcd, nothing but ciphers and versions is kept of the other flags.
         settings = TlsInfo {
             cipher_suites: settings.cipher_suites,
             min_version: settings.min_version,
             max_version: settings.max_version,
-            ..made
+            ..generated
         };
     }
     if !settings.is_empty() {

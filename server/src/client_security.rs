@@ -8,34 +8,34 @@ use tracing::warn;
 use crate::certificates;
 use crate::config::{Config, Url};
 use crate::io::Traffic;
-use crate::io::handshakes::Gate;
+use crate::io::handshakes::ListenerTls;
 
 /// What the listeners for clients need; none when no URL asks for TLS.
 #[derive(Debug)]
-pub(crate) struct ClientSide {
+pub(crate) struct ClientTls {
     clients: ServerTls,
     /// Here etcd compares a client's certificate with its address.
     metrics: ServerTls,
-    names_users: bool,
+    common_name_is_user: bool,
 }
 
-impl ClientSide {
+impl ClientTls {
     /// How connections to a listener begin.
-    pub(crate) fn gate(&self, traffic: Traffic, is_mixed: bool) -> Gate {
+    pub(crate) fn listener_tls(&self, traffic: Traffic, is_mixed: bool) -> ListenerTls {
         let tls = match traffic {
             Traffic::Metrics => &self.metrics,
             Traffic::GrpcAndHttp | Traffic::Grpc | Traffic::Http => &self.clients,
         };
-        Gate {
+        ListenerTls {
             tls: tls.clone(),
             is_mixed,
-            names_users: self.names_users,
+            names_users: self.common_name_is_user,
         }
     }
 }
 
 /// Reads the files if there is a use for them.
-pub(crate) fn open(config: &Config) -> Result<Option<ClientSide>, TlsError> {
+pub(crate) fn open(config: &Config) -> Result<Option<ClientTls>, TlsError> {
     let clients = config.listen_client_urls.iter();
     let clients = clients.chain(&config.listen_client_http_urls);
     let (security, directory) = (&config.client_security, &config.data_dir);
@@ -43,20 +43,20 @@ pub(crate) fn open(config: &Config) -> Result<Option<ClientSide>, TlsError> {
     clients
         .clone()
         .filter(|url| !url.scheme.is_tls())
-        .for_each(|url| warn_about_plain(url, &settings));
+        .for_each(|url| warn_about_plaintext(url, &settings));
     let mut all = clients.chain(&config.listen_metrics_urls);
     if !all.any(|url| url.scheme.is_tls()) {
         return Ok(None);
     }
     let tls = ServerTls::new(&settings)?;
-    Ok(Some(ClientSide {
-        metrics: tls.clone().comparing_addresses(&settings),
+    Ok(Some(ClientTls {
+        metrics: tls.clone().with_client_address_check(&settings),
         clients: tls,
-        names_users: settings.client_cert_auth,
+        common_name_is_user: settings.client_cert_auth,
     }))
 }
 
-fn warn_about_plain(url: &Url, settings: &TlsInfo) {
+fn warn_about_plaintext(url: &Url, settings: &TlsInfo) {
     if !settings.is_empty() {
         warn!(
             "client-url" = %url,

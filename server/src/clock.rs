@@ -34,7 +34,7 @@ impl Clock {
 }
 
 /// The stopwatch of the node and of its log.
-pub(crate) fn since_first_asked() -> Duration {
+pub(crate) fn stopwatch() -> Duration {
     static START: LazyLock<Instant> = LazyLock::new(Instant::now);
     START.elapsed()
 }
@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_moment_survives_the_way_there_and_back() {
+    fn time_converts_to_the_matching_instant() {
         let clock = Clock::start();
         let soon = clock.now().after(Duration::from_millis(100));
         let instant = clock.instant(soon).expect("it comes");

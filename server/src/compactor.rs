@@ -17,7 +17,7 @@ const REVISION_INTERVAL: Duration = Duration::from_secs(300);
 /// A long period is compacted in steps of this; etcd's as well.
 const STEP_MAX: Duration = Duration::from_secs(3600);
 /// The revision is noted, and a failed compaction tried again, this many times a step.
-const LOOKS_PER_STEP: u32 = 10;
+const CHECKS_PER_STEP: u32 = 10;
 
 /// Decides when to compact to which revision.
 #[derive(Debug)]
@@ -25,9 +25,9 @@ enum Schedule {
     Time {
         period: Duration,
         /// Revisions noted lately; the first is as old as the period once there are enough.
-        noted: VecDeque<i64>,
+        samples: VecDeque<i64>,
         /// When the last compaction was, or the start.
-        last: Instant,
+        last_compaction: Instant,
         /// How long after that the next one may be.
         wait: Duration,
         compacted: i64,
@@ -44,8 +44,8 @@ impl Schedule {
             Retention::All => None,
             Retention::Time(period) => Some(Self::Time {
                 period,
-                noted: VecDeque::new(),
-                last: now,
+                samples: VecDeque::new(),
+                last_compaction: now,
                 wait: period,
                 compacted: 0,
             }),
@@ -56,35 +56,38 @@ impl Schedule {
     /// Between two looks.
     fn interval(&self) -> Duration {
         match self {
-            Self::Time { period, .. } => (*period).min(STEP_MAX) / LOOKS_PER_STEP,
+            Self::Time { period, .. } => (*period).min(STEP_MAX) / CHECKS_PER_STEP,
             Self::Revisions { .. } => REVISION_INTERVAL,
         }
     }
 
     /// Notes the revision of now, before the wait for the next look.
-    fn note(&mut self, revision: i64) {
+    fn record_revision(&mut self, revision: i64) {
         let interval = self.interval();
-        if let Self::Time { period, noted, .. } = self {
-            let places = period.as_nanos() / interval.as_nanos().max(1);
-            noted.push_back(revision);
-            if noted.len() as u128 > places {
-                noted.pop_front();
+        if let Self::Time {
+            period, samples, ..
+        } = self
+        {
+            let capacity = period.as_nanos() / interval.as_nanos().max(1);
+            samples.push_back(revision);
+            if samples.len() as u128 > capacity {
+                samples.pop_front();
             }
         }
     }
 
     /// The revision to compact to now, if it is time; `revision` is that of now.
-    fn due(&mut self, now: Instant, revision: i64) -> Option<i64> {
+    fn due_revision(&mut self, now: Instant, revision: i64) -> Option<i64> {
         match self {
             Self::Time {
                 period,
-                noted,
-                last,
+                samples,
+                last_compaction,
                 wait,
                 compacted,
             } => {
-                let oldest = *noted.front()?;
-                if now.duration_since(*last) < *wait || oldest == *compacted {
+                let oldest = *samples.front()?;
+                if now.duration_since(*last_compaction) < *wait || oldest == *compacted {
                     return None;
                 }
                 *wait = (*period).min(STEP_MAX);
@@ -98,11 +101,13 @@ impl Schedule {
     }
 
     /// It is compacted to here.
-    fn done(&mut self, now: Instant, revision: i64) {
+    fn on_compacted(&mut self, now: Instant, revision: i64) {
         match self {
             Self::Time {
-                last, compacted, ..
-            } => (*last, *compacted) = (now, revision),
+                last_compaction,
+                compacted,
+                ..
+            } => (*last_compaction, *compacted) = (now, revision),
             Self::Revisions { compacted, .. } => *compacted = revision,
         }
     }
@@ -115,19 +120,19 @@ pub(crate) async fn run(retention: Retention, event_loop: EventLoop) {
         return;
     };
     loop {
-        schedule.note(state.view.revision().0);
+        schedule.record_revision(state.view.revision().0);
         sleep(schedule.interval()).await;
         if state.leader() != Some(state.member) {
             continue;
         }
         let now = Instant::now();
-        let Some(revision) = schedule.due(now, state.view.revision().0) else {
+        let Some(revision) = schedule.due_revision(now, state.view.revision().0) else {
             continue;
         };
-        match services::compact_here(&event_loop, revision).await {
+        match services::compact_internal(&event_loop, revision).await {
             Ok(()) => {
                 info!(revision, took = ?now.elapsed(), "completed auto compaction");
-                schedule.done(now, revision);
+                schedule.on_compacted(now, revision);
             }
             Err(error) => warn!(revision, error = error.message(), "failed auto compaction"),
         }
@@ -145,18 +150,18 @@ mod tests {
         let (mut now, mut done) = (start, Vec::new());
         let revision = |now: Instant| (now - start).as_secs() as i64 / 6;
         while now - start < Duration::from_secs(60 * minutes) {
-            schedule.note(revision(now));
+            schedule.record_revision(revision(now));
             now += schedule.interval();
-            if let Some(target) = schedule.due(now, revision(now)) {
+            if let Some(target) = schedule.due_revision(now, revision(now)) {
                 done.push(((now - start).as_secs() / 60, target));
-                schedule.done(now, target);
+                schedule.on_compacted(now, target);
             }
         }
         done
     }
 
     #[tokio::test]
-    async fn a_period_is_kept_and_a_long_one_compacted_by_the_hour() {
+    async fn periodic_mode_retains_the_period_and_compacts_at_least_hourly() {
         let ten_minutes = Retention::Time(Duration::from_secs(600));
         assert_eq!(
             compactions(ten_minutes, 31),
@@ -172,7 +177,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn so_many_revisions_are_kept() {
+    async fn revision_mode_retains_the_configured_count() {
         let hundred = Retention::Revisions(100);
         assert_eq!(
             compactions(hundred, 20),

@@ -28,7 +28,7 @@ pub fn direct(director: Box<dyn Director>) {
 }
 
 /// Spends what a thread of this name takes for a batch.
-pub(crate) async fn work_takes_time(thread: &str) {
+pub(crate) async fn simulate_work_time(thread: &str) {
     let time = DIRECTOR.with_borrow_mut(|director| {
         let director = director.as_mut()?;
         Some(director.work_time(thread))
@@ -40,7 +40,7 @@ pub(crate) async fn work_takes_time(thread: &str) {
 }
 
 /// Shows what a member appends.
-pub(crate) fn note_write(member: MemberId, write: &Write) {
+pub(crate) fn record_write(member: MemberId, write: &Write) {
     DIRECTOR.with_borrow_mut(|director| {
         if let Some(director) = director {
             director.on_write(member, write);

@@ -13,9 +13,9 @@ use crate::state::ServerState;
 
 /// The member, asked from an event loop.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Seen<'a>(pub(crate) &'a EventLoop);
+pub(crate) struct LocalMember<'a>(pub(crate) &'a EventLoop);
 
-impl Member for Seen<'_> {
+impl Member for LocalMember<'_> {
     fn gauges(&self) -> Gauges {
         let state = self.0.state();
         for link in self
@@ -24,7 +24,7 @@ impl Member for Seen<'_> {
             .map(|peers| peers.statuses())
             .unwrap_or_default()
         {
-            copy_link(&state.metrics, &link);
+            copy_peer_metrics(&state.metrics, &link);
         }
         let status = state.status();
         let compact_revision = state.view.compact_revision().0;
@@ -52,7 +52,7 @@ impl Member for Seen<'_> {
             slow_watchers: Some(watches.behind),
             events_pending: watches.pending,
             watch_lag: watches.lag,
-            consensus_waiting: self.0.inputs_waiting(),
+            consensus_waiting: self.0.inbox_len(),
             members: status
                 .members
                 .iter()
@@ -87,7 +87,7 @@ pub(crate) fn key_count(state: &ServerState) -> Option<u64> {
 }
 
 /// Brings the metrics of a link up to what the transport counted.
-fn copy_link(metrics: &Metrics, link: &PeerStatus) {
+fn copy_peer_metrics(metrics: &Metrics, link: &PeerStatus) {
     let peer = metrics.peer(link.member);
     let catch_up =
         |counter: &Counter, total: u64| counter.add(total.saturating_sub(counter.value()));

@@ -11,27 +11,27 @@
 
 #[cfg(not(madsim))]
 pub(crate) use self::real::{
-    Movable, Runtime, Thread, entropy, exit, start_background, start_worker,
+    MaybeSend, Runtime, Thread, entropy, exit, start_background, start_worker,
 };
 #[cfg(madsim)]
 pub(crate) use self::simulated::{
-    Movable, Runtime, Thread, entropy, exit, start_background, start_worker,
+    MaybeSend, Runtime, Thread, entropy, exit, start_background, start_worker,
 };
 
 use std::time::Instant;
 
 use quorate_core::disk::Disk;
 
-use crate::rank::Rank;
+use crate::priority::ThreadPriority;
 
-const USUAL_STACK_BYTES: usize = 2 << 20;
+const DEFAULT_STACK_BYTES: usize = 2 << 20;
 
 /// For threads that may apply entries. That is recursive, and an etcd may have let in transactions 4,998 deep. Untouched
 /// pages cost no memory.
-pub(crate) const APPLYING_STACK_BYTES: usize = 64 << 20;
+pub(crate) const APPLY_STACK_BYTES: usize = 64 << 20;
 
 /// What a thread with a queue does.
-pub(crate) trait Worker: Movable + 'static {
+pub(crate) trait Worker: MaybeSend + 'static {
     /// What waits in its queue.
     type Item: Send + 'static;
 
@@ -40,17 +40,17 @@ pub(crate) trait Worker: Movable + 'static {
         madsim,
         expect(dead_code, reason = "all tasks of a simulated member share one thread")
     )]
-    const RANK: Rank = Rank::Usual;
+    const PRIORITY: ThreadPriority = ThreadPriority::Usual;
 
     /// The size of its thread's stack; the usual one is that of Rust's threads.
     #[cfg_attr(
         madsim,
         expect(dead_code, reason = "all tasks of a simulated member share one thread")
     )]
-    const STACK_BYTES: usize = USUAL_STACK_BYTES;
+    const STACK_BYTES: usize = DEFAULT_STACK_BYTES;
 
     /// Its thread runs.
-    fn begin(&self) {}
+    fn on_start(&self) {}
 
     /// When it works although nothing has arrived.
     fn deadline(&self) -> Option<Instant> {
@@ -62,7 +62,7 @@ pub(crate) trait Worker: Movable + 'static {
         madsim,
         expect(dead_code, reason = "all tasks of a simulated member share one thread")
     )]
-    fn is_short(&self, _batch: &[Self::Item]) -> bool {
+    fn can_run_inline(&self, _batch: &[Self::Item]) -> bool {
         false
     }
 
@@ -70,13 +70,13 @@ pub(crate) trait Worker: Movable + 'static {
     fn work(&mut self, batch: &mut Vec<Self::Item>);
 
     /// The queue was closed and is empty.
-    fn end(self);
+    fn on_close(self);
 }
 
 /// A disk that the threads of a member share.
-pub(crate) trait SharedDisk: Disk<File: Movable> + Clone + Movable + 'static {}
+pub(crate) trait SharedDisk: Disk<File: MaybeSend> + Clone + MaybeSend + 'static {}
 
-impl<D: Disk<File: Movable> + Clone + Movable + 'static> SharedDisk for D {}
+impl<D: Disk<File: MaybeSend> + Clone + MaybeSend + 'static> SharedDisk for D {}
 
 #[cfg(not(madsim))]
 mod real {
@@ -87,10 +87,10 @@ mod real {
 
     use tracing::warn;
 
-    use super::{USUAL_STACK_BYTES, Worker};
-    use crate::allocator::{Rest, rest_forever};
-    use crate::queue::{Lent, Queue};
-    use crate::rank::Rank;
+    use super::{DEFAULT_STACK_BYTES, Worker};
+    use crate::allocator::{IdleCollector, collect_when_idle};
+    use crate::priority::ThreadPriority;
+    use crate::queue::{InlineWorker, Queue};
 
     /// Tasks that a runtime runs before it looks whether other connections have something to say. Its own choice, 61,
     /// is many milliseconds where clients are busy; a look costs less than a microsecond.
@@ -100,9 +100,9 @@ mod real {
     const GLOBAL_QUEUE_INTERVAL: u32 = 2;
 
     /// What may go to another thread.
-    pub(crate) trait Movable: Send {}
+    pub(crate) trait MaybeSend: Send {}
 
-    impl<T: Send> Movable for T {}
+    impl<T: Send> MaybeSend for T {}
 
     /// A thread that was started.
     #[derive(Debug)]
@@ -131,8 +131,8 @@ mod real {
         name: &str,
         body: impl FnOnce() + Send + 'static,
     ) -> io::Result<Thread> {
-        Thread::start(name, USUAL_STACK_BYTES, move || {
-            Rank::Background.take();
+        Thread::start(name, DEFAULT_STACK_BYTES, move || {
+            ThreadPriority::Background.set_for_current_thread();
             body();
         })
     }
@@ -144,30 +144,30 @@ mod real {
         worker: W,
     ) -> io::Result<Thread> {
         Thread::start(name, W::STACK_BYTES, move || {
-            W::RANK.take();
-            worker.begin();
-            let mut worker: Box<dyn Lent<W::Item>> = Box::new(worker);
-            let (mut batch, mut rest) = (Vec::new(), Rest::new());
+            W::PRIORITY.set_for_current_thread();
+            worker.on_start();
+            let mut worker: Box<dyn InlineWorker<W::Item>> = Box::new(worker);
+            let (mut batch, mut collector) = (Vec::new(), IdleCollector::new());
             loop {
                 let is_open;
-                (worker, is_open) = queue.take_lending(&mut batch, worker, rest.look_at());
+                (worker, is_open) = queue.take_or_park(&mut batch, worker, collector.next_check());
                 if !is_open {
-                    return worker.end();
+                    return worker.on_close();
                 }
                 let is_idle = batch.is_empty();
                 if !is_idle || worker.deadline().is_some_and(|it| it <= Instant::now()) {
                     worker.work(&mut batch);
                 }
                 if is_idle {
-                    rest.look();
+                    collector.collect_if_idle();
                 }
             }
         })
     }
 
-    impl<W: Worker> Lent<W::Item> for W {
-        fn is_short(&self, batch: &[W::Item]) -> bool {
-            Worker::is_short(self, batch)
+    impl<W: Worker> InlineWorker<W::Item> for W {
+        fn can_run_inline(&self, batch: &[W::Item]) -> bool {
+            Worker::can_run_inline(self, batch)
         }
 
         fn work(&mut self, batch: &mut Vec<W::Item>) {
@@ -178,8 +178,8 @@ mod real {
             Worker::deadline(self)
         }
 
-        fn end(self: Box<Self>) {
-            Worker::end(*self);
+        fn on_close(self: Box<Self>) {
+            Worker::on_close(*self);
         }
     }
 
@@ -197,10 +197,10 @@ mod real {
                 .enable_all()
                 .event_interval(EVENT_INTERVAL)
                 .global_queue_interval(GLOBAL_QUEUE_INTERVAL)
-                .on_thread_start(|| Rank::Background.take());
+                .on_thread_start(|| ThreadPriority::Background.set_for_current_thread());
             Ok(Self {
                 runtime: builder.build()?,
-                stack_bytes: USUAL_STACK_BYTES,
+                stack_bytes: DEFAULT_STACK_BYTES,
             })
         }
 
@@ -221,13 +221,13 @@ mod real {
         pub(crate) fn start<F: Future<Output = ()>>(
             self,
             name: &str,
-            rank: Rank,
+            priority: ThreadPriority,
             body: impl FnOnce() -> F + Send + 'static,
         ) -> io::Result<Thread> {
             Thread::start(name, self.stack_bytes, move || {
-                rank.take();
+                priority.set_for_current_thread();
                 self.runtime.block_on(async {
-                    tokio::spawn(rest_forever());
+                    tokio::spawn(collect_when_idle());
                     body().await;
                 });
             })
@@ -254,13 +254,13 @@ mod simulated {
     use tokio::task::JoinHandle;
 
     use super::Worker;
+    use crate::priority::ThreadPriority;
     use crate::queue::Queue;
-    use crate::rank::Rank;
 
     /// Anything: there is one thread.
-    pub(crate) trait Movable {}
+    pub(crate) trait MaybeSend {}
 
-    impl<T> Movable for T {}
+    impl<T> MaybeSend for T {}
 
     /// A task in place of a thread.
     #[derive(Debug)]
@@ -282,7 +282,7 @@ mod simulated {
     ) -> io::Result<Thread> {
         let name = name.to_owned();
         let task = tokio::task::spawn_local(async move {
-            worker.begin();
+            worker.on_start();
             let mut batch = Vec::new();
             while queue.arrive(&mut batch, worker.deadline()).await {
                 if !batch.is_empty() {
@@ -290,7 +290,7 @@ mod simulated {
                 }
                 worker.work(&mut batch);
             }
-            worker.end();
+            worker.on_close();
         });
         Ok(Thread(task))
     }
@@ -326,7 +326,7 @@ mod simulated {
         pub(crate) fn start<F: Future<Output = ()> + 'static>(
             self,
             _name: &str,
-            _rank: Rank,
+            _rank: ThreadPriority,
             body: impl FnOnce() -> F + 'static,
         ) -> io::Result<Thread> {
             Ok(Thread(tokio::task::spawn_local(

@@ -16,6 +16,7 @@
     )
 )]
 
+mod accounting;
 #[cfg(not(madsim))]
 #[expect(unsafe_code, reason = "a function of the allocator")]
 mod allocator;
@@ -27,11 +28,11 @@ mod bootstrap;
 mod certificates;
 #[cfg(not(madsim))]
 mod client_security;
-mod clients;
 pub mod clock;
 pub mod compactor;
-mod comparison;
+mod compat;
 pub mod config;
+mod corruption_check;
 #[cfg(madsim)]
 mod director;
 #[cfg(not(madsim))]
@@ -58,11 +59,11 @@ pub mod metrics;
 mod name_server;
 mod peer;
 mod peer_security;
+mod priority;
 mod process;
 #[cfg(not(madsim))]
 pub mod program;
 pub mod queue;
-mod rank;
 mod retention;
 mod rpc;
 pub mod run;

@@ -42,7 +42,7 @@ struct Inner {
     /// Whether the event loop was woken and has not looked yet.
     woken: bool,
     /// Whether it wants to hear that the store went on.
-    follows_store: bool,
+    subscribed_to_store: bool,
 }
 
 impl Mailbox {
@@ -53,19 +53,19 @@ impl Mailbox {
             return;
         }
         let mut inner = self.lock();
-        let is_news = store_advanced && inner.follows_store;
-        if replies.is_empty() && !is_news {
+        let notify_store = store_advanced && inner.subscribed_to_store;
+        if replies.is_empty() && !notify_store {
             return;
         }
         inner.delivery.replies.append(replies);
-        inner.delivery.store_advanced |= is_news;
+        inner.delivery.store_advanced |= notify_store;
         self.wake(inner);
     }
 
     /// From now on the event loop is woken when the store goes on, or no longer. What it reads of the store after it has
     /// begun to follow, and what it is told of, leave no gap.
-    pub(crate) fn follow_store(&self, follows: bool) {
-        self.lock().follows_store = follows;
+    pub(crate) fn subscribe_to_store(&self, subscribed: bool) {
+        self.lock().subscribed_to_store = subscribed;
     }
 
     /// Tells that the node is gone.
@@ -81,7 +81,7 @@ impl Mailbox {
     }
 
     /// Whether something has arrived since the last look.
-    pub(crate) fn has_news(&self) -> bool {
+    pub(crate) fn has_delivery(&self) -> bool {
         self.lock().woken
     }
 
@@ -125,16 +125,16 @@ mod tests {
     }
 
     #[test]
-    fn only_who_follows_the_store_is_woken_for_it() {
+    fn new_revisions_wake_only_subscribers() {
         let (mailbox, mut delivery) = (Mailbox::default(), Delivery::default());
         mailbox.deliver(&mut Vec::new(), true);
         assert!(!is_woken(&mailbox));
-        mailbox.follow_store(true);
+        mailbox.subscribe_to_store(true);
         mailbox.deliver(&mut Vec::new(), true);
         assert!(is_woken(&mailbox));
         mailbox.take(&mut delivery);
         assert!(delivery.store_advanced);
-        mailbox.follow_store(false);
+        mailbox.subscribe_to_store(false);
         let result = Err(RequestError::Stopped);
         let ticket = Ticket(7);
         mailbox.deliver(&mut vec![Reply { ticket, result }], true);

@@ -14,27 +14,27 @@ use quorate_core::lease;
 use quorate_core::node::{Node, Recovered};
 use quorate_core::replica::{self, Copied, Replica};
 use quorate_core::wal::{self, Metadata};
-use quorate_net::peer::{Identity, Transport, Wire};
+use quorate_net::peer::{Identity, Transport, TransportConfig};
 use quorate_net::rt::Bound;
 use tokio::sync::mpsc;
 
-use crate::auth::Guard;
+use crate::auth::Authenticator;
 #[cfg(not(madsim))]
 use crate::backup::Backup;
-use crate::bootstrap::{self, Beginning};
+use crate::bootstrap::{self, BootstrapState};
 use crate::clock::Clock;
 use crate::compactor;
-use crate::comparison::Question;
 use crate::config::{Config, texts};
-use crate::driver::consensus::{Consensus, Exits};
-use crate::driver::packing::Packing;
-use crate::driver::peers::Peers;
-use crate::driver::snapshots::Intake;
-use crate::driver::stepwise::{Cancel, Stepwise};
-use crate::driver::{checkpointer, log_writer, snapshots};
+use crate::corruption_check::HashQuery;
+use crate::driver::compression::CompressionWorker;
+use crate::driver::consensus::{Consensus, OutputSinks};
+use crate::driver::incremental_sync::{CancelFlag, IncrementalSyncDisk};
+use crate::driver::peers::PeerOutbox;
+use crate::driver::snapshots::SnapshotReceiver;
+use crate::driver::{checkpointer, snapshots, wal_writer};
 use crate::event_loop::{EventLoop, LoopParts};
 use crate::host::{self, SharedDisk, Thread};
-use crate::http::Pages;
+use crate::http::HttpEndpoints;
 use crate::io::IoThread;
 use crate::log::lines;
 use crate::mailbox::Mailbox;
@@ -42,7 +42,7 @@ use crate::metrics::{self, Metrics};
 use crate::peer::{PeerParts, PeerThread};
 use crate::queue::Queue;
 #[cfg(not(madsim))]
-use crate::spans::Spans;
+use crate::spans::CallTracer;
 use crate::start_error::StartError;
 use crate::state::{Limits, ServerState};
 use crate::vitals::Vitals;
@@ -73,7 +73,7 @@ impl Default for Tuning {
 
 /// How the process was called, and what is known of it so far.
 #[derive(Clone)]
-pub(crate) struct Launch<'a> {
+pub(crate) struct LaunchContext<'a> {
     pub(crate) config: &'a Config,
     pub(crate) arguments: &'a [String],
     pub(crate) vitals: Arc<Vitals>,
@@ -94,35 +94,35 @@ pub(crate) struct Member {
 /// The node and the threads that serve it.
 struct Driver {
     inbox: Arc<Queue<boundary::Input>>,
-    log: Arc<Queue<replica::Work>>,
-    checkpoints: Arc<Queue<checkpointer::Work>>,
-    arrivals: Arc<Queue<snapshots::Work>>,
-    packing: Arc<Queue<Infallible>>,
+    wal_queue: Arc<Queue<replica::Work>>,
+    checkpoint_queue: Arc<Queue<checkpointer::Work>>,
+    snapshot_queue: Arc<Queue<snapshots::Work>>,
+    compression_queue: Arc<Queue<Infallible>>,
     /// A checkpoint of gigabytes takes longer than a member may take to stop.
-    cancel_checkpoint: Cancel,
+    cancel_checkpoint: CancelFlag,
     /// In the order in which they end.
-    consensus: Thread,
-    log_thread: Thread,
+    consensus_thread: Thread,
+    wal_thread: Thread,
     checkpoint_thread: Thread,
-    arrival_thread: Thread,
-    packing_thread: Thread,
+    snapshot_thread: Thread,
+    compression_thread: Thread,
 }
 
 /// What the driver has of the other members.
-struct Links {
+struct DriverLinks {
     transport: Arc<Transport>,
     /// Snapshots that come in.
-    arrivals: Arc<Queue<snapshots::Work>>,
+    snapshot_queue: Arc<Queue<snapshots::Work>>,
     /// Where the node asks for hashes.
-    comparisons: mpsc::UnboundedSender<Question>,
+    hash_queries: mpsc::UnboundedSender<HashQuery>,
     /// Where entries go that a backup has asked the log for.
     copies: mpsc::UnboundedSender<Copied>,
     lease: lease::Config,
 }
 
 /// The member's side of its links to the others.
-pub(crate) struct PeerSide {
-    pub(crate) wire: Wire,
+pub(crate) struct PeerNetwork {
+    pub(crate) wire: TransportConfig,
     /// Each with whether it is for TLS.
     pub(crate) listeners: Vec<(Bound, bool)>,
     /// The connection limit of each listener.
@@ -130,7 +130,7 @@ pub(crate) struct PeerSide {
 }
 
 /// The generators of tickets, one a slot.
-struct Tickets {
+struct TicketSlots {
     metadata: Metadata,
     /// Where their ids begin.
     begin_ms: u64,
@@ -139,9 +139,9 @@ struct Tickets {
 }
 
 /// Deals out what each asking thread has of its own.
-struct Dealer {
+struct LoopPartsFactory {
     parts: LoopParts,
-    tickets: Tickets,
+    tickets: TicketSlots,
     mailboxes: Vec<Arc<Mailbox>>,
     next: usize,
 }
@@ -149,63 +149,63 @@ struct Dealer {
 impl Member {
     /// Starts all threads; clients come later.
     pub(crate) fn start<D: SharedDisk>(
-        launch: &Launch<'_>,
+        launch: &LaunchContext<'_>,
         tuning: Tuning,
         disk: D,
-        beginning: Beginning<D>,
-        peer_side: PeerSide,
-        ended: &mpsc::UnboundedSender<String>,
+        beginning: BootstrapState<D>,
+        peer_network: PeerNetwork,
+        stop_sender: &mpsc::UnboundedSender<String>,
     ) -> Result<Self, StartError> {
         let config = launch.config;
-        let Beginning {
+        let BootstrapState {
             recovered,
             replica,
-            ids_begin_ms,
+            request_ids_start_ms: ids_begin_ms,
         } = beginning;
         let metadata = replica.metadata();
-        let io_count = std::thread::available_parallelism()
-            .map_or(1, |processors| processors.get().min(IO_THREADS_MAX));
-        let tickets = Tickets::new(metadata, ids_begin_ms, io_count);
+        let io_count =
+            std::thread::available_parallelism().map_or(1, |cpus| cpus.get().min(IO_THREADS_MAX));
+        let tickets = TicketSlots::new(metadata, ids_begin_ms, io_count);
         let clock = Clock::start();
-        let node_config = node_config(config, tuning, metadata, tickets.of_the_node());
-        let mut node = begin_node(config, node_config, recovered, clock);
+        let node_config = node_config(config, tuning, metadata, tickets.node_generator());
+        let mut node = create_node(config, node_config, recovered, clock);
         node.set_policies(config.policies);
-        let guard = Guard::new(config, node.auth(), clock)?;
+        let guard = Authenticator::new(config, node.auth(), clock)?;
         let state = Arc::new(server_state(launch, metadata, &node, guard)?);
-        let mut dealer = Dealer::new(tickets, clock, state);
+        let mut factory = LoopPartsFactory::new(tickets, clock, state);
 
-        let event_loop = EventLoop::new(dealer.deal());
+        let event_loop = EventLoop::new(factory.next_parts());
         tokio::spawn(event_loop.clone().tick_forever());
         tokio::spawn(compactor::run(config.retention, event_loop.clone()));
-        let arrivals = Arc::new(Queue::default());
-        let (comparisons, questions) = mpsc::unbounded_channel();
+        let snapshot_queue = Arc::new(Queue::default());
+        let (hash_queries, query_receiver) = mpsc::unbounded_channel();
         let peers = start_peers(
             config,
             metadata,
-            dealer.deal(),
-            peer_side,
-            Intake::new(Arc::clone(&arrivals)),
-            questions,
-            ended,
+            factory.next_parts(),
+            peer_network,
+            SnapshotReceiver::new(Arc::clone(&snapshot_queue)),
+            query_receiver,
+            stop_sender,
         )?;
-        dealer.parts.peers = Some(Arc::clone(&peers.transport));
+        factory.parts.peers = Some(Arc::clone(&peers.transport));
         let io = (0..io_count)
-            .map(|number| IoThread::start(number, dealer.deal()))
+            .map(|number| IoThread::start(number, factory.next_parts()))
             .collect::<std::io::Result<Vec<_>>>()?;
         let (copies, copied) = mpsc::unbounded_channel();
         let driver = Driver::start(
             node,
             replica,
             disk,
-            &dealer,
-            Links {
+            &factory,
+            DriverLinks {
                 transport: Arc::clone(&peers.transport),
-                arrivals,
-                comparisons,
+                snapshot_queue,
+                hash_queries,
                 copies,
                 lease: bootstrap::lease_config(config),
             },
-            ended,
+            stop_sender,
         )?;
         #[cfg(madsim)]
         drop(copied);
@@ -213,9 +213,9 @@ impl Member {
         let backup = config
             .backups
             .as_ref()
-            .map(|asked| {
-                let log = Arc::clone(&driver.log);
-                Backup::start(config, asked, &event_loop, log, copied)
+            .map(|options| {
+                let log = Arc::clone(&driver.wal_queue);
+                Backup::start(config, options, &event_loop, log, copied)
             })
             .transpose()?;
         Ok(Self {
@@ -250,7 +250,7 @@ impl Member {
     }
 }
 
-impl Tickets {
+impl TicketSlots {
     /// For the IO threads, the main thread, the peer thread and the node itself.
     fn new(metadata: Metadata, begin_ms: u64, io_count: usize) -> Self {
         let slots = (io_count + 3).next_power_of_two();
@@ -261,7 +261,7 @@ impl Tickets {
         }
     }
 
-    fn of(&self, slot: usize) -> RequestIds {
+    fn generator(&self, slot: usize) -> RequestIds {
         RequestIds::new(
             self.metadata.member,
             self.begin_ms,
@@ -270,13 +270,13 @@ impl Tickets {
         )
     }
 
-    fn of_the_node(&self) -> RequestIds {
-        self.of(self.slots - 1)
+    fn node_generator(&self) -> RequestIds {
+        self.generator(self.slots - 1)
     }
 }
 
-impl Dealer {
-    fn new(tickets: Tickets, clock: Clock, state: Arc<ServerState>) -> Self {
+impl LoopPartsFactory {
+    fn new(tickets: TicketSlots, clock: Clock, state: Arc<ServerState>) -> Self {
         let mailboxes: Vec<_> = (0..tickets.slots)
             .map(|_| Arc::new(Mailbox::default()))
             .collect();
@@ -284,7 +284,7 @@ impl Dealer {
             inbox: Arc::new(Queue::default()),
             mailbox: Arc::clone(&mailboxes[0]),
             state,
-            ids: tickets.of(0),
+            ids: tickets.generator(0),
             clock,
             seed: 0,
             peers: None,
@@ -297,12 +297,12 @@ impl Dealer {
         }
     }
 
-    fn deal(&mut self) -> LoopParts {
+    fn next_parts(&mut self) -> LoopParts {
         let slot = self.next;
         self.next += 1;
         LoopParts {
             mailbox: Arc::clone(&self.mailboxes[slot]),
-            ids: self.tickets.of(slot),
+            ids: self.tickets.generator(slot),
             seed: host::entropy(),
             ..self.parts.clone()
         }
@@ -314,93 +314,104 @@ impl Driver {
         node: Node,
         replica: Replica<D>,
         disk: D,
-        dealer: &Dealer,
-        links: Links,
-        ended: &mpsc::UnboundedSender<String>,
+        factory: &LoopPartsFactory,
+        links: DriverLinks,
+        stop_sender: &mpsc::UnboundedSender<String>,
     ) -> Result<Self, StartError> {
         let (inbox, state) = (
-            Arc::clone(&dealer.parts.inbox),
-            Arc::clone(&dealer.parts.state),
+            Arc::clone(&factory.parts.inbox),
+            Arc::clone(&factory.parts.state),
         );
         let log = Arc::new(Queue::default());
         let checkpoints = Arc::new(Queue::default());
-        let exits = Exits {
-            mailboxes: dealer.mailboxes.clone(),
-            log: Arc::clone(&log),
+        let sinks = OutputSinks {
+            mailboxes: factory.mailboxes.clone(),
+            wal: Arc::clone(&log),
             checkpoints: Arc::clone(&checkpoints),
-            peers: Peers::new(Arc::clone(&links.transport)),
-            comparisons: links.comparisons,
-            stop: ended.clone(),
+            peers: PeerOutbox::new(Arc::clone(&links.transport)),
+            hash_queries: links.hash_queries,
+            stop: stop_sender.clone(),
         };
-        let packing = Arc::new(Queue::default());
-        let packer = Packing::new(&node.view(), disk.clone(), replica.wal_options().clone());
-        let consensus = Consensus::new(node, dealer.parts.clock, Arc::clone(&state), exits);
-        let (of_log, shown) = (Arc::clone(&inbox), Arc::clone(&state));
-        let writer = log_writer::Writer::new(replica, disk.clone(), of_log, shown, links.copies);
+        let compression_queue = Arc::new(Queue::default());
+        let compression_worker =
+            CompressionWorker::new(&node.view(), disk.clone(), replica.wal_options().clone());
+        let consensus = Consensus::new(node, factory.parts.clock, Arc::clone(&state), sinks);
+        let (wal_inbox, wal_state) = (Arc::clone(&inbox), Arc::clone(&state));
+        let writer =
+            wal_writer::WalWriter::new(replica, disk.clone(), wal_inbox, wal_state, links.copies);
         let metrics = Arc::clone(&state.metrics);
         let checkpointer = checkpointer::Checkpointer {
-            disk: Stepwise::measured(disk.clone(), Arc::clone(&metrics)),
+            disk: IncrementalSyncDisk::with_metrics(disk.clone(), Arc::clone(&metrics)),
             inbox: Arc::clone(&inbox),
             state,
             transport: links.transport,
         };
         let cancel_checkpoint = checkpointer.disk.cancel.clone();
-        let disk = Stepwise::new(disk);
-        let store = snapshots::Store::new(disk, Arc::clone(&inbox), links.lease, metrics);
-        let arrivals = links.arrivals;
-        let log_thread = host::start_worker("log", Arc::clone(&log), writer)?;
+        let disk = IncrementalSyncDisk::new(disk);
+        let store = snapshots::SnapshotWriter::new(disk, Arc::clone(&inbox), links.lease, metrics);
+        let snapshot_queue = links.snapshot_queue;
+        let wal_thread = host::start_worker("log", Arc::clone(&log), writer)?;
         let checkpoint_thread =
             host::start_worker("checkpoints", Arc::clone(&checkpoints), checkpointer)?;
-        let arrival_thread = host::start_worker("snapshots", Arc::clone(&arrivals), store)?;
-        let packing_thread = host::start_worker("packing", Arc::clone(&packing), packer)?;
+        let snapshot_thread = host::start_worker("snapshots", Arc::clone(&snapshot_queue), store)?;
+        let compression_thread = host::start_worker(
+            "packing",
+            Arc::clone(&compression_queue),
+            compression_worker,
+        )?;
         let consensus = host::start_worker("consensus", Arc::clone(&inbox), consensus)?;
         // Without it the node would look around at its first tick only, and a member that is alone elects itself then.
         inbox.push(boundary::Input::Wake);
         Ok(Self {
             inbox,
-            log,
-            checkpoints,
-            arrivals,
-            packing,
+            wal_queue: log,
+            checkpoint_queue: checkpoints,
+            snapshot_queue,
+            compression_queue,
             cancel_checkpoint,
-            consensus,
-            log_thread,
+            consensus_thread: consensus,
+            wal_thread,
             checkpoint_thread,
-            arrival_thread,
-            packing_thread,
+            snapshot_thread,
+            compression_thread,
         })
     }
 
     async fn close(self) {
         self.inbox.close();
-        self.consensus.join().await;
+        self.consensus_thread.join().await;
         self.cancel_checkpoint.set();
-        self.checkpoints.close();
-        self.arrivals.close();
-        self.log.close();
-        self.packing.close();
-        self.log_thread.join().await;
+        self.checkpoint_queue.close();
+        self.snapshot_queue.close();
+        self.wal_queue.close();
+        self.compression_queue.close();
+        self.wal_thread.join().await;
         self.checkpoint_thread.join().await;
-        self.arrival_thread.join().await;
-        self.packing_thread.join().await;
+        self.snapshot_thread.join().await;
+        self.compression_thread.join().await;
     }
 }
 
-fn begin_node(config: &Config, own: boundary::Config, recovered: Recovered, clock: Clock) -> Node {
+fn create_node(
+    config: &Config,
+    node_config: boundary::Config,
+    recovered: Recovered,
+    clock: Clock,
+) -> Node {
     if !config.initial_election_tick_advance {
-        lines::patient(config.election_ticks);
-        return Node::patient(own, recovered, clock.now());
+        lines::skipping_tick_advance(config.election_ticks);
+        return Node::without_tick_advance(node_config, recovered, clock.now());
     }
-    let mut node = Node::new(own, recovered, clock.now());
-    node.stand_again();
+    let mut node = Node::new(node_config, recovered, clock.now());
+    node.campaign_on_restart();
     node
 }
 
 fn server_state(
-    launch: &Launch<'_>,
+    launch: &LaunchContext<'_>,
     metadata: Metadata,
     node: &Node,
-    guard: Guard,
+    guard: Authenticator,
 ) -> Result<ServerState, StartError> {
     let config = launch.config;
     let metrics = Metrics::new(metrics::Identity {
@@ -416,12 +427,12 @@ fn server_state(
         guard,
         node.status(),
         Arc::clone(&metrics),
-        Pages::new(config, metrics, launch.arguments.to_vec()),
+        HttpEndpoints::new(config, metrics, launch.arguments.to_vec()),
         config.data_dir.join(checkpoint::DATABASE),
     );
     #[cfg(not(madsim))]
-    if let Some(asked) = &config.tracing {
-        let spans = Spans::open(asked).map_err(StartError::Tracing)?;
+    if let Some(options) = &config.tracing {
+        let spans = CallTracer::open(options).map_err(StartError::Tracing)?;
         tracing::info!("distributed tracing setup enabled");
         return Ok(state.with_spans(Some(spans)));
     }
@@ -432,10 +443,10 @@ fn start_peers(
     config: &Config,
     metadata: Metadata,
     event_loop: LoopParts,
-    peers: PeerSide,
-    snapshots: Intake,
-    questions: mpsc::UnboundedReceiver<Question>,
-    ended: &mpsc::UnboundedSender<String>,
+    peers: PeerNetwork,
+    snapshots: SnapshotReceiver,
+    query_receiver: mpsc::UnboundedReceiver<HashQuery>,
+    stop_sender: &mpsc::UnboundedSender<String>,
 ) -> Result<PeerThread, StartError> {
     for (listener, _) in &peers.listeners {
         lines::serving_peers(&listener.local_address()?);
@@ -453,8 +464,8 @@ fn start_peers(
         connections_max: peers.connections_max,
         event_loop,
         snapshots,
-        questions,
-        ended: ended.clone(),
+        hash_queries: query_receiver,
+        stop_sender: stop_sender.clone(),
     })?)
 }
 

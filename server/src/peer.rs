@@ -14,7 +14,7 @@ use quorate_core::node::REMOVED;
 use quorate_core::types::{LeaseId, MemberId, Revision};
 use quorate_net::peer::{
     Identity, IncomingSnapshot, LocalNode, PeerEvent, PeerStatus, PeerTls, Service, Transport,
-    Versions, Wire,
+    TransportConfig, Versions,
 };
 use quorate_net::rt::{Bound, JoinSet, Listener};
 use quorate_proto::etcdserverpb as pb;
@@ -23,13 +23,13 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tracing::warn;
 
-use crate::comparison::{self, Question};
 use crate::config::ETCD_VERSION;
-use crate::driver::snapshots::Intake;
+use crate::corruption_check::{self, HashQuery};
+use crate::driver::snapshots::SnapshotReceiver;
 use crate::event_loop::{EventLoop, LoopParts};
-use crate::host::{APPLYING_STACK_BYTES, Runtime, Thread};
+use crate::host::{APPLY_STACK_BYTES, Runtime, Thread};
+use crate::priority::ThreadPriority;
 use crate::queue::Queue;
-use crate::rank::Rank;
 use crate::services;
 use crate::state::ServerState;
 
@@ -53,7 +53,7 @@ pub(crate) struct PeerThread {
 #[derive(Debug)]
 pub(crate) struct PeerParts {
     pub(crate) identity: Identity,
-    pub(crate) wire: Wire,
+    pub(crate) wire: TransportConfig,
     /// Each with whether it is for TLS.
     pub(crate) listeners: Vec<(Bound, bool)>,
     /// The connection limit of each listener.
@@ -61,15 +61,15 @@ pub(crate) struct PeerParts {
     /// The thread asks the node like those of clients do.
     pub(crate) event_loop: LoopParts,
     /// Takes snapshots.
-    pub(crate) snapshots: Intake,
+    pub(crate) snapshots: SnapshotReceiver,
     /// What the node wants to know of the others' data.
-    pub(crate) questions: mpsc::UnboundedReceiver<Question>,
+    pub(crate) hash_queries: mpsc::UnboundedReceiver<HashQuery>,
     /// Told when a peer says that this member is no longer one.
-    pub(crate) ended: mpsc::UnboundedSender<String>,
+    pub(crate) stop_sender: mpsc::UnboundedSender<String>,
 }
 
 /// The peer listeners and their settings.
-struct Ports {
+struct PeerListeners {
     listeners: Vec<(Bound, bool)>,
     connections_max: usize,
     tls: Option<PeerTls>,
@@ -79,17 +79,17 @@ impl PeerThread {
     /// Makes the transport and starts the thread.
     pub(crate) fn start(parts: PeerParts) -> std::io::Result<Self> {
         // It stands in for the consensus thread.
-        let runtime = Runtime::new()?.with_stack(APPLYING_STACK_BYTES);
+        let runtime = Runtime::new()?.with_stack(APPLY_STACK_BYTES);
         let (inbox, state) = (
             Arc::clone(&parts.event_loop.inbox),
             Arc::clone(&parts.event_loop.state),
         );
-        let ports = Ports {
+        let listeners = PeerListeners {
             listeners: parts.listeners,
             connections_max: parts.connections_max,
             tls: parts.wire.tls.clone(),
         };
-        let events = move |events| deliver(&inbox, &state, &parts.ended, events);
+        let events = move |events| deliver(&inbox, &state, &parts.stop_sender, events);
         let transport = Arc::new(Transport::new(
             parts.identity,
             parts.wire,
@@ -97,16 +97,16 @@ impl PeerThread {
             events,
         ));
         let (stop, stopped) = watch::channel(false);
-        let thread = runtime.start("peers", Rank::Usual, {
+        let thread = runtime.start("peers", ThreadPriority::Usual, {
             let transport = Arc::clone(&transport);
             move || {
-                let (snapshots, questions) = (parts.snapshots, parts.questions);
+                let (snapshots, hash_queries) = (parts.snapshots, parts.hash_queries);
                 serve(
                     transport,
-                    ports,
+                    listeners,
                     parts.event_loop,
                     snapshots,
-                    questions,
+                    hash_queries,
                     stopped,
                 )
             }
@@ -129,7 +129,7 @@ impl PeerThread {
 fn deliver(
     inbox: &Queue<Input>,
     state: &ServerState,
-    ended: &mpsc::UnboundedSender<String>,
+    stop_sender: &mpsc::UnboundedSender<String>,
     events: Vec<PeerEvent>,
 ) {
     let mut inputs = Vec::with_capacity(events.len());
@@ -139,46 +139,46 @@ fn deliver(
             PeerEvent::Unreachable(member) => inputs.push(Input::Unreachable(member)),
             PeerEvent::Removed { by } => {
                 warn!(by = %format_args!("{:x}", by.0), "{REMOVED}");
-                state.is_expelled.send_replace(true);
+                state.is_removed.send_replace(true);
                 // The main thread may be ending already.
-                let _ = ended.send(REMOVED.to_owned());
+                let _ = stop_sender.send(REMOVED.to_owned());
             }
         }
     }
-    inbox.append_or_work(&mut inputs);
+    inbox.append_or_run_inline(&mut inputs);
 }
 
 async fn serve(
     transport: Arc<Transport>,
-    ports: Ports,
+    listeners: PeerListeners,
     parts: LoopParts,
-    snapshots: Intake,
-    questions: mpsc::UnboundedReceiver<Question>,
+    snapshots: SnapshotReceiver,
+    hash_queries: mpsc::UnboundedReceiver<HashQuery>,
     stopped: watch::Receiver<bool>,
 ) {
     let (state, inbox) = (Arc::clone(&parts.state), Arc::clone(&parts.inbox));
     let event_loop = EventLoop::new(parts);
     tokio::spawn(event_loop.clone().tick_forever());
-    tokio::spawn(watch_versions(
+    tokio::spawn(poll_versions(
         Arc::clone(&transport),
         Arc::clone(&state),
         Arc::clone(&inbox),
     ));
-    tokio::spawn(watch_activity(Arc::clone(&transport), Arc::clone(&inbox)));
-    tokio::spawn(comparison::answer_forever(
-        questions,
+    tokio::spawn(poll_activity(Arc::clone(&transport), Arc::clone(&inbox)));
+    tokio::spawn(corruption_check::serve_queries(
+        hash_queries,
         Arc::clone(&transport),
         state,
         inbox,
     ));
-    let local = Local {
+    let local = LocalPeerNode {
         event_loop,
         snapshots,
     };
     let service = Service::new(transport, Arc::new(local));
-    let service = Arc::new(service.with_connections_max(ports.connections_max));
+    let service = Arc::new(service.with_connections_max(listeners.connections_max));
     let mut tasks = JoinSet::new();
-    for (listener, is_secure) in ports.listeners {
+    for (listener, is_secure) in listeners.listeners {
         let listener = Listener::adopt(listener).expect("it was bound without blocking");
         let mut stopped = stopped.clone();
         let stop = async move {
@@ -186,8 +186,8 @@ async fn serve(
             let _ = stopped.wait_for(|stopped| *stopped).await;
         };
         let service = Arc::clone(&service);
-        match ports.tls.clone().filter(|_| is_secure) {
-            Some(tls) => tasks.spawn(service.serve_securely(listener, tls, stop)),
+        match listeners.tls.clone().filter(|_| is_secure) {
+            Some(tls) => tasks.spawn(service.serve_tls(listener, tls, stop)),
             None => tasks.spawn(service.serve(listener, stop)),
         };
     }
@@ -195,15 +195,15 @@ async fn serve(
 }
 
 /// Tells the leading node what the others run: the cluster's version follows from it.
-async fn watch_versions(
+async fn poll_versions(
     transport: Arc<Transport>,
     state: Arc<ServerState>,
     inbox: Arc<Queue<Input>>,
 ) {
     let mut leader = state.watch_leader();
     loop {
-        let leads = leader.wait_for(|leader| *leader == Some(state.member));
-        if leads.await.is_err() {
+        let is_leader = leader.wait_for(|leader| *leader == Some(state.member));
+        if is_leader.await.is_err() {
             return;
         }
         let versions = transport.peer_versions().await;
@@ -220,7 +220,7 @@ async fn watch_versions(
 }
 
 /// Tells the node which links are up, and since when: changes of the members depend on it.
-async fn watch_activity(transport: Arc<Transport>, inbox: Arc<Queue<Input>>) {
+async fn poll_activity(transport: Arc<Transport>, inbox: Arc<Queue<Input>>) {
     let mut known: BTreeMap<MemberId, Option<Instant>> = BTreeMap::new();
     loop {
         let mut inputs = Vec::new();
@@ -252,19 +252,19 @@ async fn watch_activity(transport: Arc<Transport>, inbox: Arc<Queue<Input>>) {
 
 /// This member, as the peer port shows it.
 #[derive(Debug)]
-struct Local {
+struct LocalPeerNode {
     /// Where its questions to the node are asked.
     event_loop: EventLoop,
-    snapshots: Intake,
+    snapshots: SnapshotReceiver,
 }
 
-impl Local {
+impl LocalPeerNode {
     fn state(&self) -> &ServerState {
         self.event_loop.state()
     }
 }
 
-impl LocalNode for Local {
+impl LocalNode for LocalPeerNode {
     fn is_removed(&self, member: MemberId) -> bool {
         self.state().status().removed.binary_search(&member).is_ok()
     }
@@ -315,15 +315,15 @@ impl LocalNode for Local {
     async fn receive_snapshot<B>(
         &self,
         message: Message,
-        image: IncomingSnapshot<B>,
+        snapshot: IncomingSnapshot<B>,
     ) -> Result<u64, String>
     where
         B: Body<Data = Bytes> + Send + Unpin,
         B::Error: std::fmt::Display,
     {
         let link = self.state().metrics.peer(MemberId(message.from));
-        let arriving = link.snapshots_received.arrive();
-        let stored = self.snapshots.store(message, image).await;
+        let arriving = link.snapshots_received.begin_receive();
+        let stored = self.snapshots.store(message, snapshot).await;
         arriving.end(stored.is_ok());
         stored
     }
@@ -333,11 +333,11 @@ impl LocalNode for Local {
         learner: MemberId,
         token: Option<HeaderValue>,
     ) -> Result<Vec<pb::Member>, RequestError> {
-        services::promote_for(&self.event_loop, learner, token).await
+        services::promote_forwarded(&self.event_loop, learner, token).await
     }
 
     async fn hash_kv(&self, revision: Revision) -> Result<pb::HashKvResponse, RequestError> {
-        let hashed = comparison::hash_own(self.state(), revision).await?;
+        let hashed = corruption_check::hash_local(self.state(), revision).await?;
         Ok(pb::HashKvResponse {
             header: Some(self.state().header(hashed.newest.0)),
             hash: hashed.hash.hash,
@@ -348,7 +348,7 @@ impl LocalNode for Local {
 
     async fn downgrade_enabled(&self) -> Result<bool, RequestError> {
         self.event_loop.request(Request::ReadIndex).await?;
-        let seen = self.state().status();
-        Ok(seen.downgrade.as_ref().is_some_and(|it| it.enabled))
+        let status = self.state().status();
+        Ok(status.downgrade.as_ref().is_some_and(|it| it.enabled))
     }
 }

@@ -5,7 +5,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use quorate_net::peer::Wire;
+use quorate_net::peer::TransportConfig;
 #[cfg(not(madsim))]
 use quorate_net::{peer::PeerTls, tls::TlsError};
 use tracing::{info, warn};
@@ -16,8 +16,8 @@ use crate::config::{Config, texts};
 use crate::start_error::StartError;
 
 /// How connections to peers are made and watched.
-pub(crate) fn wire(config: &Config) -> Result<Wire, StartError> {
-    Ok(Wire {
+pub(crate) fn wire(config: &Config) -> Result<TransportConfig, StartError> {
+    Ok(TransportConfig {
         dial_timeout: Duration::from_secs(1) + config.election_timeout(),
         read_timeout: config.raft_read_timeout,
         write_timeout: config.raft_write_timeout,

@@ -4,7 +4,7 @@ use std::fs;
 
 /// One look at the process.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Process {
+pub(crate) struct ProcessStats {
     pub(crate) cpu_seconds: Option<f64>,
     pub(crate) resident_bytes: Option<f64>,
     pub(crate) virtual_bytes: Option<f64>,
@@ -18,13 +18,13 @@ pub(crate) struct Process {
 
 /// How many file descriptors this process may have, as far as the system tells.
 pub fn file_descriptor_limit() -> Option<u64> {
-    Process::read().fds_max.map(|limit| limit as u64)
+    ProcessStats::read().fds_max.map(|limit| limit as u64)
 }
 
 /// The kernel's clock ticks a second as it shows them to processes: fixed on Linux.
 const TICKS_PER_SECOND: f64 = 100.0;
 
-impl Process {
+impl ProcessStats {
     pub(crate) fn read() -> Self {
         let mut process = Self::default();
         process.read_stat();
@@ -124,8 +124,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_kernel_tells_about_this_process() {
-        let process = Process::read();
+    fn stats_of_this_process_are_plausible() {
+        let process = ProcessStats::read();
         let now = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs_f64();
         let age = now - process.start_unix_seconds.unwrap();
         assert!((-2.0..3600.0).contains(&age), "started {age} s ago");

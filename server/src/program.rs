@@ -6,12 +6,12 @@ use std::process::ExitCode;
 
 use quorate_daemon::log::{flush, print_last_message};
 
-use crate::config::{self, Outcome, Refusal};
+use crate::config::{self, ConfigRejection, Outcome};
 use crate::log::{self, lines};
 use crate::{allocator, disk, proxy, run};
 
 /// The exit code of a misused command line.
-const MISUSED: u8 = 2;
+const USAGE_EXIT_CODE: u8 = 2;
 
 /// Runs the program with this process's arguments and environment. A panic on any thread ends the process.
 #[must_use]
@@ -33,8 +33,8 @@ fn dispatch() -> ExitCode {
     let arguments: Vec<String> = std::env::args_os()
         .map(|argument| argument.to_string_lossy().into_owned())
         .collect();
-    if let Some(ended) = proxy::run(&arguments) {
-        return ended;
+    if let Some(code) = proxy::run(&arguments) {
+        return code;
     }
     // Before the configuration is checked, which rejects a limit that is too low.
     quorate_daemon::open_files::raise_limit();
@@ -43,32 +43,32 @@ fn dispatch() -> ExitCode {
         .collect();
     match config::parse(&arguments[1..], &environment) {
         Outcome::Print(text) => {
-            let text = named(text, &arguments[0]);
+            let text = reorder_version_for_etcd(text, &arguments[0]);
             // A reader that closes the pipe, as `head` does, has read enough.
             let _ = std::io::stdout().write_all(text.as_bytes());
             ExitCode::SUCCESS
         }
         Outcome::Misused(text) => {
             print_last_message(text);
-            ExitCode::from(MISUSED)
+            ExitCode::from(USAGE_EXIT_CODE)
         }
-        Outcome::Refused(refusal) => refuse(&refusal, &arguments),
+        Outcome::Refused(refusal) => report_invalid_config(&refusal, &arguments),
         Outcome::Run(config) => serve(&config, &arguments),
     }
 }
 
 /// Scripts take the first line of `etcd --version` for the version of etcd.
-fn named(text: String, program: &str) -> String {
-    let is_etcd = Path::new(program).file_name() == Some("etcd".as_ref());
+fn reorder_version_for_etcd(text: String, binary: &str) -> String {
+    let is_etcd = Path::new(binary).file_name() == Some("etcd".as_ref());
     match text.split_once('\n') {
-        Some((own, rest)) if is_etcd && own.starts_with("quorate Version: ") => {
-            format!("{rest}{own}\n")
+        Some((first_line, rest)) if is_etcd && first_line.starts_with("quorate Version: ") => {
+            format!("{rest}{first_line}\n")
         }
         _ => text,
     }
 }
 
-fn refuse(refusal: &Refusal, arguments: &[String]) -> ExitCode {
+fn report_invalid_config(refusal: &ConfigRejection, arguments: &[String]) -> ExitCode {
     // A log that cannot be had is no reason to hide the other one.
     let _ = log::init(&config::LogConfig::default());
     lines::refused(refusal, arguments);
@@ -78,8 +78,8 @@ fn refuse(refusal: &Refusal, arguments: &[String]) -> ExitCode {
 fn serve(config: &config::Config, arguments: &[String]) -> ExitCode {
     if let Err(error) = log::init(&config.log) {
         let notices = config.notices.clone();
-        return refuse(
-            &Refusal {
+        return report_invalid_config(
+            &ConfigRejection {
                 error,
                 shadowed_variable: None,
                 notices,
@@ -87,17 +87,17 @@ fn serve(config: &config::Config, arguments: &[String]) -> ExitCode {
             arguments,
         );
     }
-    disk::unreadable::report_at_fault();
+    disk::sigbus::install_handler();
     lines::running(arguments);
     lines::notices(&config.notices);
     match run::run(config, arguments) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            let what = match error {
+            let message = match error {
                 run::StartError::Stopped(_) => "exiting after a fatal error",
                 _ => "cannot start",
             };
-            lines::fatal(what, &error);
+            lines::fatal(message, &error);
             ExitCode::FAILURE
         }
     }

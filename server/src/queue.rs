@@ -14,17 +14,17 @@ use std::time::Instant;
 /// What waits for one thread.
 #[derive(Debug)]
 pub struct Queue<T> {
-    waiting: Mutex<Waiting<T>>,
+    state: Mutex<QueueState<T>>,
     arrived: Condvar,
     /// Where a task waits instead of a thread.
     #[cfg(madsim)]
-    news: tokio::sync::Notify,
+    notify: tokio::sync::Notify,
 }
 
 /// What the taker does with its items, as far as another thread can do it, too.
-pub(crate) trait Lent<T>: Send {
+pub(crate) trait InlineWorker<T>: Send {
     /// Whether this batch is done so soon that another thread is to do it.
-    fn is_short(&self, batch: &[T]) -> bool;
+    fn can_run_inline(&self, batch: &[T]) -> bool;
 
     /// Works off a batch and leaves it empty.
     fn work(&mut self, batch: &mut Vec<T>);
@@ -34,45 +34,45 @@ pub(crate) trait Lent<T>: Send {
 
     /// The queue was closed and is empty.
     #[cfg(not(madsim))]
-    fn end(self: Box<Self>);
+    fn on_close(self: Box<Self>);
 }
 
-impl<T> fmt::Debug for dyn Lent<T> {
+impl<T> fmt::Debug for dyn InlineWorker<T> {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.write_str("Lent")
     }
 }
 
 #[derive(Debug)]
-struct Waiting<T> {
+struct QueueState<T> {
     items: Vec<T>,
     /// Whether the taker sleeps and has not been woken yet.
     asleep: bool,
     /// Set once: the taker ends after what is queued.
     closed: bool,
     /// The worker of a taker that waits, unless somebody stands in.
-    lent: Option<Box<dyn Lent<T>>>,
+    parked_worker: Option<Box<dyn InlineWorker<T>>>,
     /// Whether somebody does; that thread wakes the taker afterwards, if there is a reason.
-    is_stood_in: bool,
+    is_running_inline: bool,
     /// When a taker that has lent its worker wakes by itself.
-    alarm: Option<Instant>,
+    wake_at: Option<Instant>,
 }
 
 impl<T> Default for Queue<T> {
     fn default() -> Self {
-        let waiting = Waiting {
+        let state = QueueState {
             items: Vec::new(),
             asleep: false,
             closed: false,
-            lent: None,
-            is_stood_in: false,
-            alarm: None,
+            parked_worker: None,
+            is_running_inline: false,
+            wake_at: None,
         };
         Self {
-            waiting: Mutex::new(waiting),
+            state: Mutex::new(state),
             arrived: Condvar::new(),
             #[cfg(madsim)]
-            news: tokio::sync::Notify::new(),
+            notify: tokio::sync::Notify::new(),
         }
     }
 }
@@ -80,9 +80,9 @@ impl<T> Default for Queue<T> {
 impl<T> Queue<T> {
     /// Adds one item.
     pub fn push(&self, item: T) {
-        let mut waiting = self.lock();
-        waiting.items.push(item);
-        self.wake(waiting);
+        let mut state = self.lock();
+        state.items.push(item);
+        self.wake(state);
     }
 
     /// Adds all items of `batch`, in order, and leaves it empty.
@@ -90,34 +90,37 @@ impl<T> Queue<T> {
         if batch.is_empty() {
             return;
         }
-        let mut waiting = self.lock();
-        waiting.items.append(batch);
-        self.wake(waiting);
+        let mut state = self.lock();
+        state.items.append(batch);
+        self.wake(state);
     }
 
     /// The same; but a short batch that would be the next one is worked off here and now. The caller must hold no lock that
     /// the worker may take.
-    pub(crate) fn append_or_work(&self, batch: &mut Vec<T>) {
+    pub(crate) fn append_or_run_inline(&self, batch: &mut Vec<T>) {
         if batch.is_empty() {
             return;
         }
-        let mut waiting = self.lock();
-        let is_next = waiting.items.is_empty() && !waiting.closed;
-        let Some(mut worker) = waiting.lent.take_if(|it| is_next && it.is_short(batch)) else {
-            waiting.items.append(batch);
-            return self.wake(waiting);
+        let mut state = self.lock();
+        let is_next = state.items.is_empty() && !state.closed;
+        let Some(mut worker) = state
+            .parked_worker
+            .take_if(|it| is_next && it.can_run_inline(batch))
+        else {
+            state.items.append(batch);
+            return self.wake(state);
         };
-        waiting.is_stood_in = true;
-        drop(waiting);
+        state.is_running_inline = true;
+        drop(state);
         worker.work(batch);
         let deadline = worker.deadline();
-        let mut waiting = self.lock();
-        (waiting.lent, waiting.is_stood_in) = (Some(worker), false);
-        let oversleeps = waiting
-            .alarm
-            .is_none_or(|alarm| deadline.is_some_and(|deadline| deadline < alarm));
-        if oversleeps || waiting.closed || !waiting.items.is_empty() {
-            self.wake(waiting);
+        let mut state = self.lock();
+        (state.parked_worker, state.is_running_inline) = (Some(worker), false);
+        let would_miss_deadline = state
+            .wake_at
+            .is_none_or(|wake_at| deadline.is_some_and(|deadline| deadline < wake_at));
+        if would_miss_deadline || state.closed || !state.items.is_empty() {
+            self.wake(state);
         }
     }
 
@@ -133,79 +136,79 @@ impl<T> Queue<T> {
 
     /// Makes [`Queue::take`] answer false once everything queued so far was taken.
     pub fn close(&self) {
-        let mut waiting = self.lock();
-        waiting.closed = true;
-        self.wake(waiting);
+        let mut state = self.lock();
+        state.closed = true;
+        self.wake(state);
     }
 
     /// Waits until there is something, or until `deadline`, and moves everything into `into`, which must be empty.
     /// False when it is closed and drained.
     pub fn take(&self, into: &mut Vec<T>, deadline: Option<Instant>) -> bool {
         assert!(into.is_empty(), "the last batch was handled");
-        let mut waiting = self.lock();
-        while waiting.items.is_empty() {
-            if waiting.closed {
+        let mut state = self.lock();
+        while state.items.is_empty() {
+            if state.closed {
                 return false;
             }
-            waiting.asleep = true;
-            waiting = match deadline {
+            state.asleep = true;
+            state = match deadline {
                 None => self
                     .arrived
-                    .wait(waiting)
+                    .wait(state)
                     .unwrap_or_else(PoisonError::into_inner),
                 Some(deadline) => {
-                    let patience = deadline.saturating_duration_since(Instant::now());
-                    if patience.is_zero() {
+                    let timeout = deadline.saturating_duration_since(Instant::now());
+                    if timeout.is_zero() {
                         break;
                     }
                     self.arrived
-                        .wait_timeout(waiting, patience)
+                        .wait_timeout(state, timeout)
                         .unwrap_or_else(PoisonError::into_inner)
                         .0
                 }
             };
         }
-        waiting.asleep = false;
-        std::mem::swap(&mut waiting.items, into);
+        state.asleep = false;
+        std::mem::swap(&mut state.items, into);
         true
     }
 
     /// As [`Queue::take`], until the deadline of the worker or `until`; others may stand in meanwhile. Gives it back.
     #[cfg(not(madsim))]
-    pub(crate) fn take_lending(
+    pub(crate) fn take_or_park(
         &self,
         into: &mut Vec<T>,
-        worker: Box<dyn Lent<T>>,
+        worker: Box<dyn InlineWorker<T>>,
         until: Instant,
-    ) -> (Box<dyn Lent<T>>, bool) {
+    ) -> (Box<dyn InlineWorker<T>>, bool) {
         assert!(into.is_empty(), "the last batch was handled");
-        let mut waiting = self.lock();
-        waiting.lent = Some(worker);
+        let mut state = self.lock();
+        state.parked_worker = Some(worker);
         loop {
             let due = |it: Option<Instant>| it.map_or(until, |deadline| deadline.min(until));
-            waiting.alarm = waiting.lent.as_ref().map(|it| due(it.deadline()));
-            waiting.asleep = true;
-            let Some(alarm) = waiting.alarm else {
-                let woken = self.arrived.wait(waiting);
-                waiting = woken.unwrap_or_else(PoisonError::into_inner);
+            state.wake_at = state.parked_worker.as_ref().map(|it| due(it.deadline()));
+            state.asleep = true;
+            let Some(wake_at) = state.wake_at else {
+                let woken = self.arrived.wait(state);
+                state = woken.unwrap_or_else(PoisonError::into_inner);
                 continue;
             };
-            let patience = alarm.saturating_duration_since(Instant::now());
-            if patience.is_zero() || waiting.closed || !waiting.items.is_empty() {
+            let timeout = wake_at.saturating_duration_since(Instant::now());
+            if timeout.is_zero() || state.closed || !state.items.is_empty() {
                 break;
             }
-            let woken = self.arrived.wait_timeout(waiting, patience);
-            waiting = woken.unwrap_or_else(PoisonError::into_inner).0;
+            let woken = self.arrived.wait_timeout(state, timeout);
+            state = woken.unwrap_or_else(PoisonError::into_inner).0;
         }
-        waiting.asleep = false;
-        std::mem::swap(&mut waiting.items, into);
-        let worker = waiting.lent.take().expect("nobody stands in");
-        (worker, !waiting.closed || !into.is_empty())
+        state.asleep = false;
+        std::mem::swap(&mut state.items, into);
+        let worker = state.parked_worker.take().expect("nobody stands in");
+        (worker, !state.closed || !into.is_empty())
     }
 
     /// As [`Queue::take`], for a task in simulated time.
     #[cfg(madsim)]
-    pub(crate) async fn arrive(&self, into: &mut Vec<T>, deadline: Option<Instant>) -> bool {
+    pub(crate) async fn take_async(&self, into: &mut Vec<T>, deadline: Option<Instant>) -> bool {
         assert!(into.is_empty(), "the last batch was handled");
         loop {
             {
@@ -220,10 +223,10 @@ impl<T> Queue<T> {
                 waiting.asleep = true;
             }
             match deadline {
-                None => self.news.notified().await,
+                None => self.notify.notified().await,
                 Some(deadline) => {
                     tokio::select! {
-                        () = self.news.notified() => {}
+                        () = self.notify.notified() => {}
                         () = tokio::time::sleep_until(deadline) => return true,
                     }
                 }
@@ -231,17 +234,17 @@ impl<T> Queue<T> {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Waiting<T>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, QueueState<T>> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn wake(&self, mut waiting: MutexGuard<'_, Waiting<T>>) {
-        let asleep = !waiting.is_stood_in && std::mem::take(&mut waiting.asleep);
-        drop(waiting);
+    fn wake(&self, mut state: MutexGuard<'_, QueueState<T>>) {
+        let asleep = !state.is_running_inline && std::mem::take(&mut state.asleep);
+        drop(state);
         if asleep {
             self.arrived.notify_one();
             #[cfg(madsim)]
-            self.news.notify_one();
+            self.notify.notify_one();
         }
     }
 }
@@ -254,7 +257,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn batches_of_one_thread_keep_their_order() {
+    fn items_of_one_producer_keep_their_order() {
         let queue = Queue::default();
         queue.push(1);
         queue.append(&mut vec![2, 3]);
@@ -290,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_queue_answers_at_the_deadline() {
+    fn take_returns_an_empty_batch_at_the_deadline() {
         let queue: Queue<u8> = Queue::default();
         let mut taken = Vec::new();
         let deadline = Instant::now() + Duration::from_millis(5);
@@ -300,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn a_closed_queue_gives_what_it_holds_and_then_ends() {
+    fn closed_queue_is_drained_before_take_returns_false() {
         let queue = Queue::default();
         queue.push(7);
         queue.close();
@@ -312,27 +315,27 @@ mod tests {
     }
 
     /// What was worked off, and on which thread.
-    type Done = std::sync::mpsc::Sender<(Vec<u8>, std::thread::ThreadId)>;
+    type Processed = std::sync::mpsc::Sender<(Vec<u8>, std::thread::ThreadId)>;
 
-    const LONG: u8 = 0;
-    const BRINGS_MORE: u8 = 1;
+    const EXPENSIVE: u8 = 0;
+    const ENQUEUES_MORE: u8 = 1;
     const SETS_A_DEADLINE: u8 = 2;
-    const SHORT: u8 = 3;
+    const CHEAP: u8 = 3;
 
-    struct Clerk {
+    struct TestWorker {
         queue: Arc<Queue<u8>>,
-        done: Done,
+        done: Processed,
         deadline: Option<Instant>,
     }
 
-    impl Lent<u8> for Clerk {
-        fn is_short(&self, batch: &[u8]) -> bool {
-            !batch.contains(&LONG)
+    impl InlineWorker<u8> for TestWorker {
+        fn can_run_inline(&self, batch: &[u8]) -> bool {
+            !batch.contains(&EXPENSIVE)
         }
 
         fn work(&mut self, batch: &mut Vec<u8>) {
-            if batch.contains(&BRINGS_MORE) {
-                self.queue.append_or_work(&mut vec![SHORT]);
+            if batch.contains(&ENQUEUES_MORE) {
+                self.queue.append_or_run_inline(&mut vec![CHEAP]);
             }
             self.deadline = batch.contains(&SETS_A_DEADLINE).then(Instant::now);
             let done = (std::mem::take(batch), std::thread::current().id());
@@ -343,14 +346,14 @@ mod tests {
             self.deadline
         }
 
-        fn end(self: Box<Self>) {}
+        fn on_close(self: Box<Self>) {}
     }
 
     /// The batches that follow from one item for a taker that sleeps, and whether its bringer has worked them off.
-    fn stand_in(item: u8, batches: usize) -> Vec<(Vec<u8>, bool)> {
+    fn submit_to_parked_worker(item: u8, batches: usize) -> Vec<(Vec<u8>, bool)> {
         let queue = Arc::new(Queue::default());
-        let (done, seen) = std::sync::mpsc::channel();
-        let mut worker: Box<dyn Lent<u8>> = Box::new(Clerk {
+        let (done, processed) = std::sync::mpsc::channel();
+        let mut worker: Box<dyn InlineWorker<u8>> = Box::new(TestWorker {
             queue: Arc::clone(&queue),
             done,
             deadline: None,
@@ -359,57 +362,61 @@ mod tests {
             Arc::clone(&queue),
             Instant::now() + Duration::from_secs(3600),
         );
-        let taker = std::thread::spawn(move || {
+        let consumer = std::thread::spawn(move || {
             let (mut batch, mut is_open) = (Vec::new(), true);
             while is_open {
-                (worker, is_open) = own.take_lending(&mut batch, worker, never);
+                (worker, is_open) = own.take_or_park(&mut batch, worker, never);
                 worker.work(&mut batch);
             }
         });
         while !queue.lock().asleep {
             std::thread::yield_now();
         }
-        queue.append_or_work(&mut vec![item]);
+        queue.append_or_run_inline(&mut vec![item]);
         let next = |_| {
-            seen.recv_timeout(Duration::from_secs(60))
+            processed
+                .recv_timeout(Duration::from_secs(60))
                 .expect("it is woken")
         };
         let here = std::thread::current().id();
-        let worked = (0..batches)
+        let results = (0..batches)
             .map(next)
             .map(|(batch, by)| (batch, by == here));
-        let worked = worked.collect();
+        let results = results.collect();
         queue.close();
-        taker.join().expect("it ends");
-        worked
+        consumer.join().expect("it ends");
+        results
     }
 
     #[test]
-    fn only_a_short_batch_is_worked_off_by_who_brings_it() {
-        assert_eq!(stand_in(SHORT, 1), [(vec![SHORT], true)]);
-        assert_eq!(stand_in(LONG, 1), [(vec![LONG], false)]);
+    fn only_cheap_batches_run_inline() {
+        assert_eq!(submit_to_parked_worker(CHEAP, 1), [(vec![CHEAP], true)]);
+        assert_eq!(
+            submit_to_parked_worker(EXPENSIVE, 1),
+            [(vec![EXPENSIVE], false)]
+        );
     }
 
     #[test]
-    fn the_taker_is_woken_for_what_a_stand_in_leaves() {
-        let more = [(vec![BRINGS_MORE], true), (vec![SHORT], false)];
-        assert_eq!(stand_in(BRINGS_MORE, 2), more);
+    fn consumer_is_woken_for_work_left_by_an_inline_run() {
+        let more = [(vec![ENQUEUES_MORE], true), (vec![CHEAP], false)];
+        assert_eq!(submit_to_parked_worker(ENQUEUES_MORE, 2), more);
         let due = [(vec![SETS_A_DEADLINE], true), (vec![], false)];
-        assert_eq!(stand_in(SETS_A_DEADLINE, 2), due);
+        assert_eq!(submit_to_parked_worker(SETS_A_DEADLINE, 2), due);
     }
 
     #[test]
-    fn no_stand_in_passes_what_waits() {
+    fn inline_run_never_overtakes_queued_items() {
         let queue = Arc::new(Queue::default());
-        let (done, seen) = std::sync::mpsc::channel();
-        queue.lock().lent = Some(Box::new(Clerk {
+        let (done, processed) = std::sync::mpsc::channel();
+        queue.lock().parked_worker = Some(Box::new(TestWorker {
             queue: Arc::default(),
             done,
             deadline: None,
         }));
-        queue.push(LONG);
-        queue.append_or_work(&mut vec![SHORT]);
-        assert!(seen.try_recv().is_err());
-        assert_eq!(queue.lock().items, [LONG, SHORT]);
+        queue.push(EXPENSIVE);
+        queue.append_or_run_inline(&mut vec![CHEAP]);
+        assert!(processed.try_recv().is_err());
+        assert_eq!(queue.lock().items, [EXPENSIVE, CHEAP]);
     }
 }

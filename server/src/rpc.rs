@@ -64,11 +64,11 @@ pub(crate) enum Rpc {
 
 /// What is known of a call.
 #[derive(Clone, Copy, Debug)]
-struct Facts {
+struct RpcInfo {
     /// With its package.
     service: &'static str,
     name: &'static str,
-    flow: MethodType,
+    method_type: MethodType,
     admission: Admission,
     access: Access,
     /// How etcd calls its requests where it measures how long those take that read or go through the log.
@@ -168,9 +168,9 @@ impl Rpc {
     ];
 
     /// How many of them etcd counts.
-    pub(crate) const COUNTED: usize = 45;
+    pub(crate) const METERED_COUNT: usize = 45;
 
-    const fn facts(self) -> Facts {
+    const fn info(self) -> RpcInfo {
         use Access::{Admins, Anyone, ByRules, Users};
         use Admission::{Always, Learners, Voters};
         use MethodType::{BidiStream, ServerStream, Unary};
@@ -183,7 +183,7 @@ impl Rpc {
         const HEALTH: &str = "grpc.health.v1.Health";
         const LOCK: &str = "v3lockpb.Lock";
         const ELECTION: &str = "v3electionpb.Election";
-        let (service, name, flow, admission, access, request_type) = match self {
+        let (service, name, method_type, admission, access, request_type) = match self {
             Self::Range => (KV, "Range", Unary, Learners, ByRules, Some("Range")),
             Self::RangeStream => (KV, "RangeStream", ServerStream, Voters, ByRules, None),
             Self::Put => (KV, "Put", Unary, Voters, ByRules, Some("Put")),
@@ -269,10 +269,10 @@ impl Rpc {
             Self::Observe => (ELECTION, "Observe", ServerStream, Voters, ByRules, None),
             Self::Resign => (ELECTION, "Resign", Unary, Voters, ByRules, None),
         };
-        Facts {
+        RpcInfo {
             service,
             name,
-            flow,
+            method_type,
             admission,
             access,
             request_type,
@@ -280,14 +280,14 @@ impl Rpc {
     }
 
     /// The call with a path such as `/etcdserverpb.KV/Put`.
-    pub(crate) fn at(path: &str) -> Option<Self> {
+    pub(crate) fn from_path(path: &str) -> Option<Self> {
         static PATHS: LazyLock<[String; Rpc::ALL.len()]> =
             LazyLock::new(|| Rpc::ALL.map(Rpc::path));
         // The frequent ones come first, and are found sooner than a hash is made.
         PATHS
             .iter()
             .position(|known| known == path)
-            .map(Self::at_place)
+            .map(Self::from_index)
     }
 
     /// The path of its requests.
@@ -296,44 +296,44 @@ impl Rpc {
     }
 
     /// Its place among those that etcd counts.
-    pub(crate) fn counted(self) -> Option<usize> {
-        let place = self as usize;
-        (place < Self::COUNTED).then_some(place)
+    pub(crate) fn metrics_index(self) -> Option<usize> {
+        let index = self as usize;
+        (index < Self::METERED_COUNT).then_some(index)
     }
 
     /// The call that has this place.
-    pub(crate) const fn at_place(place: usize) -> Self {
-        Self::ALL[place]
+    pub(crate) const fn from_index(index: usize) -> Self {
+        Self::ALL[index]
     }
 
     /// Its service, with the package.
     pub(crate) const fn service(self) -> &'static str {
-        self.facts().service
+        self.info().service
     }
 
     /// Its name in its service.
     pub(crate) const fn name(self) -> &'static str {
-        self.facts().name
+        self.info().name
     }
 
     /// How its messages flow.
-    pub(crate) const fn flow(self) -> MethodType {
-        self.facts().flow
+    pub(crate) const fn method_type(self) -> MethodType {
+        self.info().method_type
     }
 
     /// When a member answers it.
     pub(crate) fn admission(self) -> Admission {
-        self.facts().admission
+        self.info().admission
     }
 
     /// The rights that it needs.
     pub(crate) fn access(self) -> Access {
-        self.facts().access
+        self.info().access
     }
 
     /// The label `type` of its durations, if they are measured.
     pub(crate) fn request_type(self) -> Option<&'static str> {
-        self.facts().request_type
+        self.info().request_type
     }
 }
 
@@ -346,7 +346,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_call_of_the_api_is_known_as_it_is_defined() {
+    fn table_matches_the_protobuf_definitions() {
         let files = FileDescriptorSet::decode(quorate_proto::FILE_DESCRIPTOR_SET);
         let files = files.expect("the embedded descriptors are sound");
         let pool = DescriptorPool::from_file_descriptor_set(files).expect("they fit together");
@@ -354,13 +354,14 @@ mod tests {
         for service in pool.services() {
             for method in service.methods() {
                 let path = format!("/{}/{}", service.full_name(), method.name());
-                let rpc = Rpc::at(&path).unwrap_or_else(|| panic!("{path} is not known"));
-                let flow = match (method.is_client_streaming(), method.is_server_streaming()) {
+                let rpc = Rpc::from_path(&path).unwrap_or_else(|| panic!("{path} is not known"));
+                let method_type = match (method.is_client_streaming(), method.is_server_streaming())
+                {
                     (false, false) => MethodType::Unary,
                     (false, true) => MethodType::ServerStream,
                     (true, _) => MethodType::BidiStream,
                 };
-                assert_eq!(rpc.flow(), flow, "{path}");
+                assert_eq!(rpc.method_type(), method_type, "{path}");
                 defined += 1;
             }
         }
@@ -368,11 +369,11 @@ mod tests {
     }
 
     #[test]
-    fn each_call_has_its_place() {
-        for (place, rpc) in Rpc::ALL.into_iter().enumerate() {
-            assert_eq!(rpc as usize, place, "{rpc:?}");
-            assert_eq!(Rpc::at(&rpc.path()), Some(rpc));
+    fn index_and_path_round_trip() {
+        for (index, rpc) in Rpc::ALL.into_iter().enumerate() {
+            assert_eq!(rpc as usize, index, "{rpc:?}");
+            assert_eq!(Rpc::from_path(&rpc.path()), Some(rpc));
         }
-        assert_eq!(Rpc::at("/etcdserverpb.KV/Get"), None);
+        assert_eq!(Rpc::from_path("/etcdserverpb.KV/Get"), None);
     }
 }

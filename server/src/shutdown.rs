@@ -13,17 +13,17 @@ use tracing::{info, warn};
 use crate::event_loop::EventLoop;
 
 /// From the first signal to the end of the process, whatever hangs.
-const TOTAL_MAX: Duration = Duration::from_secs(10);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// An interrupt that comes sooner after the first signal is an echo of it.
 #[cfg(not(madsim))]
-const ECHO_MAX: Duration = Duration::from_secs(1);
+const DUPLICATE_SIGNAL_WINDOW: Duration = Duration::from_secs(1);
 
 /// A leader that cannot hand over in this time leaves the others to elect.
-const TRANSFER_MAX: Duration = Duration::from_millis(1500);
+const TRANSFER_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// A checkpoint that takes longer is given up: the log holds everything.
-const CHECKPOINT_MAX: Duration = Duration::from_secs(5);
+const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[cfg(madsim)]
 pub(crate) use self::simulated::Signals;
@@ -37,7 +37,7 @@ mod system {
     use tokio::signal::unix::{Signal, SignalKind, signal};
     use tracing::{info, warn};
 
-    use super::{ECHO_MAX, TOTAL_MAX};
+    use super::{DUPLICATE_SIGNAL_WINDOW, SHUTDOWN_TIMEOUT};
     use crate::host;
 
     const INTERRUPT: &str = "interrupt";
@@ -66,12 +66,12 @@ mod system {
         }
 
         /// From now on the process ends: soon, or at once if an operator insists, or when the watchdog says so.
-        pub(crate) fn end_hard(mut self) {
+        pub(crate) fn arm_forced_exit(mut self) {
             let since = Instant::now();
             tokio::spawn(async move {
                 loop {
                     let name = self.next().await;
-                    if insists(name, since.elapsed()) {
+                    if forces_exit(name, since.elapsed()) {
                         warn!(
                             signal = name,
                             "received another signal; exiting immediately"
@@ -86,7 +86,7 @@ mod system {
             });
             // A thread, since the runtime may be what hangs.
             std::thread::spawn(|| {
-                std::thread::sleep(TOTAL_MAX);
+                std::thread::sleep(SHUTDOWN_TIMEOUT);
                 warn!("shutdown timed out; exiting immediately");
                 host::exit(1);
             });
@@ -94,8 +94,8 @@ mod system {
     }
 
     /// Whether a signal that comes so long after the first one is to end the process without an orderly end.
-    fn insists(name: &str, waited: Duration) -> bool {
-        name == INTERRUPT && waited >= ECHO_MAX
+    fn forces_exit(name: &str, waited: Duration) -> bool {
+        name == INTERRUPT && waited >= DUPLICATE_SIGNAL_WINDOW
     }
 
     #[cfg(test)]
@@ -103,18 +103,18 @@ mod system {
         use super::*;
 
         #[test]
-        fn only_an_interrupt_after_a_while_cuts_the_orderly_end_short() {
-            assert!(!insists("terminated", Duration::ZERO));
-            assert!(!insists("terminated", TOTAL_MAX));
-            assert!(!insists(INTERRUPT, ECHO_MAX / 2));
-            assert!(insists(INTERRUPT, ECHO_MAX));
+        fn only_a_late_interrupt_forces_an_exit() {
+            assert!(!forces_exit("terminated", Duration::ZERO));
+            assert!(!forces_exit("terminated", SHUTDOWN_TIMEOUT));
+            assert!(!forces_exit(INTERRUPT, DUPLICATE_SIGNAL_WINDOW / 2));
+            assert!(forces_exit(INTERRUPT, DUPLICATE_SIGNAL_WINDOW));
         }
     }
 }
 
 #[cfg(madsim)]
 mod simulated {
-    use super::TOTAL_MAX;
+    use super::SHUTDOWN_TIMEOUT;
 
     /// The interrupt that the simulator sends.
     pub(crate) struct Signals;
@@ -130,9 +130,9 @@ mod simulated {
             "interrupt"
         }
 
-        pub(crate) fn end_hard(self) {
+        pub(crate) fn arm_forced_exit(self) {
             tokio::spawn(async {
-                tokio::time::sleep(TOTAL_MAX).await;
+                tokio::time::sleep(SHUTDOWN_TIMEOUT).await;
                 panic!("the shutdown of a simulated member takes too long");
             });
         }
@@ -140,7 +140,7 @@ mod simulated {
 }
 
 /// What a member does for the others and for its next start before it goes.
-pub(crate) async fn take_leave(event_loop: &EventLoop) {
+pub(crate) async fn prepare_to_stop(event_loop: &EventLoop) {
     let state = event_loop.state();
     let status = state.status();
     if status.leader == Some(state.member) {
@@ -151,22 +151,22 @@ pub(crate) async fn take_leave(event_loop: &EventLoop) {
             .count()
             > 1
         {
-            hand_over(event_loop).await;
+            transfer_leadership(event_loop).await;
         } else {
             info!("skipped leadership transfer for single voting member cluster");
         }
     }
-    match timeout(CHECKPOINT_MAX, event_loop.request(Request::Checkpoint)).await {
+    match timeout(CHECKPOINT_TIMEOUT, event_loop.request(Request::Checkpoint)).await {
         Ok(Ok(_)) => {}
         Ok(Err(error)) => warn!(error = %error, "cannot write a checkpoint at shutdown"),
         Err(_) => warn!("timed out writing a checkpoint at shutdown"),
     }
 }
 
-async fn hand_over(event_loop: &EventLoop) {
+async fn transfer_leadership(event_loop: &EventLoop) {
     info!("leadership transfer starting");
-    let asked = event_loop.request(Request::TransferLeader(None));
-    match timeout(TRANSFER_MAX, asked).await {
+    let transfer = event_loop.request(Request::TransferLeader(None));
+    match timeout(TRANSFER_TIMEOUT, transfer).await {
         Ok(Ok(_)) => info!("leadership transfer finished"),
         Ok(Err(error)) => warn!(error = %error, "leadership transfer failed"),
         Err(_) => warn!("leadership transfer failed: timed out"),

@@ -17,7 +17,7 @@ fn text(bytes: &[u8]) -> &str {
 }
 
 #[test]
-fn help_and_version_go_to_standard_output_and_end_well() {
+fn help_and_version_print_to_stdout_and_exit_with_0() {
     for help in ["-h", "--help", "-help"] {
         let output = quorate(&[help], &[]);
         assert_eq!(output.status.code(), Some(0));
@@ -39,9 +39,9 @@ fn help_and_version_go_to_standard_output_and_end_well() {
 }
 
 #[test]
-fn called_etcd_it_names_the_version_of_etcd_first() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let etcd = folder.path().join("etcd");
+fn binary_named_etcd_prints_the_etcd_version_first() {
+    let directory = tempfile::tempdir().expect("a folder");
+    let etcd = directory.path().join("etcd");
     std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_quorate"), &etcd).expect("a link");
     let output = Command::new(etcd).arg("--version").output();
     let output = output.expect("the binary runs");
@@ -56,7 +56,7 @@ fn called_etcd_it_names_the_version_of_etcd_first() {
 
 /// As with `quorate --help | head -n 1`.
 #[test]
-fn a_reader_who_has_seen_enough_is_no_failure() {
+fn closed_stdout_is_not_an_error() {
     for arguments in [&["--help"][..], &["--version"], &["gateway", "--help"]] {
         let mut process = Command::new(env!("CARGO_BIN_EXE_quorate"))
             .args(arguments)
@@ -73,7 +73,7 @@ fn a_reader_who_has_seen_enough_is_no_failure() {
 }
 
 #[test]
-fn a_misused_flag_prints_the_usage_and_exits_with_2() {
+fn unknown_flag_prints_usage_and_exits_with_2() {
     let output = quorate(&["--nosuch"], &[]);
     assert_eq!(output.status.code(), Some(2));
     assert!(text(&output.stderr).starts_with("flag provided but not defined: -nosuch\nUsage:\n"));
@@ -81,7 +81,7 @@ fn a_misused_flag_prints_the_usage_and_exits_with_2() {
 }
 
 /// The last log line, which is JSON.
-fn last_line(output: &Output) -> serde_json::Value {
+fn last_log_line(output: &Output) -> serde_json::Value {
     let line = text(&output.stderr)
         .lines()
         .last()
@@ -90,7 +90,7 @@ fn last_line(output: &Output) -> serde_json::Value {
 }
 
 #[test]
-fn a_refused_configuration_is_logged_and_exits_with_1() {
+fn invalid_configuration_is_logged_and_exits_with_1() {
     for (arguments, error) in [
         (["foo", "bar"], "\"foo\" is not a valid flag"),
         (
@@ -104,7 +104,7 @@ fn a_refused_configuration_is_logged_and_exits_with_1() {
     ] {
         let output = quorate(&arguments, &[]);
         assert_eq!(output.status.code(), Some(1));
-        let line = last_line(&output);
+        let line = last_log_line(&output);
         assert_eq!(
             (&line["level"], &line["msg"]),
             (&"warn".into(), &"failed to verify flags".into())
@@ -114,11 +114,11 @@ fn a_refused_configuration_is_logged_and_exits_with_1() {
 }
 
 #[test]
-fn a_log_that_cannot_be_opened_ends_the_start_and_says_so_on_standard_error() {
+fn unopenable_log_output_fails_startup_and_is_reported_on_stderr() {
     for rotation in ["--enable-log-rotation=false", "--enable-log-rotation"] {
         let output = quorate(&[rotation, "--log-outputs", "/dev/null/log"], &[]);
         assert_eq!(output.status.code(), Some(1));
-        let line = last_line(&output);
+        let line = last_log_line(&output);
         assert_eq!(line["msg"], "failed to verify flags");
         let error = line["error"].as_str().expect("it is a text");
         assert!(
@@ -129,10 +129,10 @@ fn a_log_that_cannot_be_opened_ends_the_start_and_says_so_on_standard_error() {
 }
 
 #[test]
-fn a_flag_and_its_variable_together_are_fatal() {
+fn setting_a_flag_and_its_environment_variable_is_fatal() {
     let output = quorate(&["--name", "a"], &[("ETCD_NAME", "a")]);
     assert_eq!(output.status.code(), Some(1));
-    let line = last_line(&output);
+    let line = last_log_line(&output);
     assert_eq!(
         (&line["level"], &line["environment-variable"]),
         (&"fatal".into(), &"ETCD_NAME".into())

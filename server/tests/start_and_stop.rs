@@ -11,17 +11,17 @@ mod ports;
 use ports::free_port;
 
 /// A member alone in a directory of its own.
-struct Running {
+struct RunningMember {
     process: Child,
     log: BufReader<ChildStderr>,
     lines: Vec<serde_json::Value>,
-    client: u16,
-    http: u16,
-    metrics: u16,
+    client_port: u16,
+    http_port: u16,
+    metrics_port: u16,
     directory: tempfile::TempDir,
 }
 
-impl Running {
+impl RunningMember {
     fn start() -> Self {
         Self::start_with(&[])
     }
@@ -61,9 +61,9 @@ impl Running {
             process,
             log,
             lines: Vec::new(),
-            client,
-            http,
-            metrics,
+            client_port: client,
+            http_port: http,
+            metrics_port: metrics,
             directory,
         };
         running.wait_for("now serving peer/client/metrics");
@@ -99,7 +99,7 @@ impl Running {
     }
 }
 
-impl Drop for Running {
+impl Drop for RunningMember {
     fn drop(&mut self) {
         // It has ended already unless the test failed.
         let _ = self.process.kill();
@@ -115,9 +115,9 @@ fn get(port: u16, path: &str) -> String {
         "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"
     )
     .expect("it takes a request");
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).expect("it answers");
-    let (head, body) = answer.split_once("\r\n\r\n").expect("a head and a body");
+    let mut response = String::new();
+    stream.read_to_string(&mut response).expect("it answers");
+    let (head, body) = response.split_once("\r\n\r\n").expect("a head and a body");
     let head = head
         .lines()
         .filter(|line| !line.starts_with("date: ") && !line.starts_with("connection: "));
@@ -133,36 +133,46 @@ fn body(port: u16, path: &str) -> String {
 }
 
 #[test]
-fn a_member_serves_its_pages_on_the_ports_they_belong_to() {
-    let mut member = Running::start();
+fn http_endpoints_are_served_on_their_configured_ports() {
+    let mut member = RunningMember::start();
     let health = "HTTP/1.1 200 OK\ncontent-type: text/plain; charset=utf-8\n";
     let cors = "access-control-allow-methods: POST, GET, OPTIONS, PUT, DELETE\naccess-control-allow-origin: *\n\
                 access-control-allow-headers: accept, content-type, authorization\n";
-    let good = "content-length: 29\n\n{\"health\":\"true\",\"reason\":\"\"}";
-    assert_eq!(get(member.http, "/health"), format!("{health}{cors}{good}"));
-    assert_eq!(get(member.metrics, "/health"), format!("{health}{good}"));
+    let healthy_body = "content-length: 29\n\n{\"health\":\"true\",\"reason\":\"\"}";
     assert_eq!(
-        body(member.http, "/readyz?verbose"),
+        get(member.http_port, "/health"),
+        format!("{health}{cors}{healthy_body}")
+    );
+    assert_eq!(
+        get(member.metrics_port, "/health"),
+        format!("{health}{healthy_body}")
+    );
+    assert_eq!(
+        body(member.http_port, "/readyz?verbose"),
         "[+]data_corruption ok\n[+]serializable_read ok\n[+]linearizable_read ok\n[+]non_learner ok\nok\n"
     );
     assert!(
-        body(member.http, "/version").starts_with("{\"etcdserver\":\"3.7.4\",\"etcdcluster\":\"")
+        body(member.http_port, "/version")
+            .starts_with("{\"etcdserver\":\"3.7.4\",\"etcdcluster\":\"")
     );
-    assert_eq!(body(member.metrics, "/version"), "404 page not found\n");
     assert_eq!(
-        body(member.client, "/health"),
+        body(member.metrics_port, "/version"),
+        "404 page not found\n"
+    );
+    assert_eq!(
+        body(member.client_port, "/health"),
         "404 page not found\n",
         "gRPC alone, since HTTP has a port"
     );
 
-    let metrics = body(member.metrics, "/metrics");
+    let metrics = body(member.metrics_port, "/metrics");
     for line in [
         "etcd_server_has_leader 1",
         "etcd_server_is_leader 1",
         "etcd_server_health_success 2",
     ] {
         assert!(
-            metrics.lines().any(|shown| shown == line),
+            metrics.lines().any(|actual| actual == line),
             "{line}\n{metrics}"
         );
     }
@@ -186,26 +196,27 @@ fn a_member_serves_its_pages_on_the_ports_they_belong_to() {
         "closed etcd server",
     ];
     let mut rest = messages.iter();
-    for wanted in order {
+    for expected in order {
         assert!(
-            rest.any(|message| *message == wanted),
-            "{wanted:?} is missing or out of order: {messages:#?}"
+            rest.any(|message| *message == expected),
+            "{expected:?} is missing or out of order: {messages:#?}"
         );
     }
 }
 
 #[test]
-fn a_member_that_is_alone_waits_for_no_heartbeat_before_it_leads() {
-    let began = Instant::now();
-    let _member = Running::start_with(&["--heartbeat-interval=9000", "--election-timeout=45000"]);
-    let took = began.elapsed();
-    assert!(took < Duration::from_secs(9), "{took:?}");
+fn single_member_becomes_leader_without_waiting_for_a_tick() {
+    let started_at = Instant::now();
+    let _member =
+        RunningMember::start_with(&["--heartbeat-interval=9000", "--election-timeout=45000"]);
+    let elapsed = started_at.elapsed();
+    assert!(elapsed < Duration::from_secs(9), "{elapsed:?}");
 }
 
 /// GNU `timeout` sends a signal to the process and one to its group.
 #[test]
-fn a_second_signal_leaves_the_orderly_end_alone() {
-    let mut member = Running::start();
+fn second_signal_does_not_interrupt_graceful_shutdown() {
+    let mut member = RunningMember::start();
     // Both are there when it goes on: one begins the end, the other comes in the midst of it.
     for name in ["-STOP", "-TERM", "-INT", "-CONT"] {
         member.signal(name);
@@ -217,6 +228,6 @@ fn a_second_signal_leaves_the_orderly_end_alone() {
         member.process.wait().expect("it is our child").code(),
         Some(0)
     );
-    let images = member.directory.path().join("data/member/snap/db");
-    assert!(images.exists(), "no checkpoint before the end");
+    let checkpoint = member.directory.path().join("data/member/snap/db");
+    assert!(checkpoint.exists(), "no checkpoint before the end");
 }

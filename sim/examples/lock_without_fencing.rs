@@ -48,14 +48,14 @@ fn lock_is_at(revision: i64) -> pb::Compare {
 async fn lock(client: &Client, lease: i64) -> Result<i64, Error> {
     client.grant(lease, TTL_SECONDS).await?;
     loop {
-        let take = pb::TxnRequest {
+        let acquire = pb::TxnRequest {
             compare: vec![lock_is_at(0)],
             success: vec![put(LOCK, lease.to_string(), lease)],
             failure: Vec::new(),
         };
-        let taken = client.txn(take).await?;
-        if taken.succeeded {
-            return Ok(taken.header.map_or(0, |header| header.revision));
+        let response = client.txn(acquire).await?;
+        if response.succeeded {
+            return Ok(response.header.map_or(0, |header| header.revision));
         }
         client.sleep(Duration::from_millis(100)).await;
         client.keep_alive(lease).await?;
@@ -63,7 +63,7 @@ async fn lock(client: &Client, lease: i64) -> Result<i64, Error> {
 }
 
 /// Increments the counter while holding the lock. Returns whether the write was applied.
-async fn add(client: &Client, lease: i64, fenced: bool) -> Result<bool, Error> {
+async fn increment(client: &Client, lease: i64, fenced: bool) -> Result<bool, Error> {
     let token = lock(client, lease).await?;
     let count = client.get(COUNT).await?;
     let count: u64 = count.map_or(0, |kv| {
@@ -86,15 +86,15 @@ async fn add(client: &Client, lease: i64, fenced: bool) -> Result<bool, Error> {
 }
 
 /// Checks that the counter includes every increment that succeeded.
-fn no_addition_is_lost(cluster: &mut Cluster, fenced: bool) {
-    let added = Rc::new(Cell::new(0));
+fn check_no_lost_update(cluster: &mut Cluster, fenced: bool) {
+    let increments = Rc::new(Cell::new(0));
     let rounds = cluster.draw("rounds", 1..=6) as i64;
     for worker in 1..=cluster.draw("workers", 1..=3) as i64 {
-        let (client, added) = (cluster.client(), Rc::clone(&added));
+        let (client, increments) = (cluster.client(), Rc::clone(&increments));
         cluster.spawn(async move {
             for round in 0..rounds {
-                if add(&client, worker * 1000 + round, fenced).await == Ok(true) {
-                    added.set(added.get() + 1);
+                if increment(&client, worker * 1000 + round, fenced).await == Ok(true) {
+                    increments.set(increments.get() + 1);
                 }
             }
         });
@@ -112,33 +112,33 @@ fn no_addition_is_lost(cluster: &mut Cluster, fenced: bool) {
         std::str::from_utf8(&kv.value).unwrap().parse().unwrap()
     });
     assert!(
-        count >= added.get(),
+        count >= increments.get(),
         "Lost update: {} increments succeeded, but the counter is {count}",
-        added.get()
+        increments.get()
     );
 }
 
 fn main() {
     embedded::check("fencing", 0..100, |cluster| {
-        no_addition_is_lost(cluster, true)
+        check_no_lost_update(cluster, true)
     });
     println!("With a fencing token, 100 seeds lose no update. Now the same test without one:");
     embedded::check("lease_alone", 0..100, |cluster| {
-        no_addition_is_lost(cluster, false)
+        check_no_lost_update(cluster, false)
     });
 }
 
 #[test]
-fn a_fencing_token_keeps_every_addition() {
+fn fencing_token_prevents_lost_updates() {
     embedded::check("fencing", 0..30, |cluster| {
-        no_addition_is_lost(cluster, true)
+        check_no_lost_update(cluster, true)
     });
 }
 
 #[test]
 #[should_panic(expected = "increments succeeded, but the counter is")]
-fn a_lease_alone_does_not() {
+fn lease_without_fencing_loses_an_update() {
     embedded::check("lease_alone", 0..100, |cluster| {
-        no_addition_is_lost(cluster, false)
+        check_no_lost_update(cluster, false)
     });
 }

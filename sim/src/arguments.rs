@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use quorate_sim::scenario::{self, Scenario, ScenarioError};
 
-use crate::subject::Subject;
+use crate::case_source::CaseSource;
 
 /// Seeds of a run without scenarios, if nothing is said.
-const SEEDS: Range<u64> = 0..1000;
+const DEFAULT_SEEDS: Range<u64> = 0..1000;
 /// Seeds of each scenario, if nothing is said; what it expects of all its seeds is expected of as many.
-pub(crate) const SEEDS_OF_SCENARIO: Range<u64> = 0..20;
+pub(crate) const SCENARIO_SEEDS: Range<u64> = 0..20;
 
 /// Which seeds of what, and how.
 #[derive(Clone, Debug, clap::Args)]
@@ -50,24 +50,24 @@ pub(crate) struct RunArguments {
 impl RunArguments {
     /// The seeds of each subject.
     pub(crate) fn range(&self) -> Range<u64> {
-        let usual = match self.scenarios.is_empty() {
-            true => SEEDS,
-            false => SEEDS_OF_SCENARIO,
+        let default = match self.scenarios.is_empty() {
+            true => DEFAULT_SEEDS,
+            false => SCENARIO_SEEDS,
         };
-        let one = self.seed.map(|seed| seed..seed.saturating_add(1));
-        one.or_else(|| self.seeds.clone()).unwrap_or(usual)
+        let single = self.seed.map(|seed| seed..seed.saturating_add(1));
+        single.or_else(|| self.seeds.clone()).unwrap_or(default)
     }
 
     /// What is run: the scenarios, or nothing but the seeds.
-    pub(crate) fn subjects(&self) -> Result<Vec<Subject>, ScenarioError> {
+    pub(crate) fn sources(&self) -> Result<Vec<CaseSource>, ScenarioError> {
         if self.scenarios.is_empty() {
             return Ok(vec![match self.standard {
-                true => Subject::Standard,
-                false => Subject::Drawn,
+                true => CaseSource::Standard,
+                false => CaseSource::Random,
             }]);
         }
         let scenarios = find_all(&self.scenarios)?.into_iter().map(Box::new);
-        Ok(scenarios.map(Subject::Scenario).collect())
+        Ok(scenarios.map(CaseSource::Scenario).collect())
     }
 }
 
@@ -99,29 +99,29 @@ fn parse_seeds(text: &str) -> Result<Range<u64>, String> {
 }
 
 pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
-    let wrong = || "expected a whole number followed by s, m or h, such as 90s or 10m".to_owned();
+    let invalid = || "expected a whole number followed by s, m or h, such as 90s or 10m".to_owned();
     let (number, unit) = text
         .split_at_checked(text.len().saturating_sub(1))
-        .ok_or_else(wrong)?;
+        .ok_or_else(invalid)?;
     let scale = match unit {
         "s" => 1,
         "m" => 60,
         "h" => 3600,
-        _ => return Err(wrong()),
+        _ => return Err(invalid()),
     };
-    let number = number.parse::<u32>().map_err(|_| wrong())?;
+    let number = number.parse::<u32>().map_err(|_| invalid())?;
     Ok(Duration::from_secs(u64::from(number) * scale))
 }
 
 /// The subject that a command line names: a scenario, or nothing but the seed.
-pub(crate) fn find_one(path: Option<&str>) -> Result<Subject, ScenarioError> {
+pub(crate) fn find_one(path: Option<&str>) -> Result<CaseSource, ScenarioError> {
     let Some(path) = path else {
-        return Ok(Subject::Drawn);
+        return Ok(CaseSource::Random);
     };
     let mut found = scenario::find(path)?;
     match (found.pop(), found.is_empty()) {
-        (Some(scenario), true) => Ok(Subject::Scenario(Box::new(scenario))),
-        _ => Err(ScenarioError::of_file(
+        (Some(scenario), true) => Ok(CaseSource::Scenario(Box::new(scenario))),
+        _ => Err(ScenarioError::for_file(
             path,
             "expected exactly one scenario",
         )),
@@ -133,19 +133,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ranges_of_seeds_are_understood_or_refused() {
+    fn seed_ranges_are_parsed_and_validated() {
         assert_eq!(parse_seeds("3..9"), Ok(3..9));
-        for wrong in ["3", "9..3", "3..3", "a..b", "-1..4"] {
-            assert!(parse_seeds(wrong).is_err(), "{wrong}");
+        for invalid in ["3", "9..3", "3..3", "a..b", "-1..4"] {
+            assert!(parse_seeds(invalid).is_err(), "{invalid}");
         }
     }
 
     #[test]
-    fn time_limits_have_a_unit() {
+    fn durations_require_a_unit() {
         assert_eq!(parse_duration("90s"), Ok(Duration::from_secs(90)));
         assert_eq!(parse_duration("2h"), Ok(Duration::from_secs(7200)));
-        for wrong in ["90", "s", "", "1.5m", "-3s", "3é"] {
-            assert!(parse_duration(wrong).is_err(), "{wrong}");
+        for invalid in ["90", "s", "", "1.5m", "-3s", "3é"] {
+            assert!(parse_duration(invalid).is_err(), "{invalid}");
         }
     }
 }

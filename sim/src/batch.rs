@@ -11,137 +11,138 @@ use quorate_sim::cause::Headline;
 use quorate_sim::record::Record;
 use quorate_sim::run::{Failure, SeedReport};
 
-use crate::subject::Subject;
+use crate::case_source::CaseSource;
 
 /// No run computes for so long, on any machine: one that does never ends.
-const PATIENCE: Duration = Duration::from_secs(600);
+const HANG_TIMEOUT: Duration = Duration::from_secs(600);
 /// How often that is looked at.
-const LOOK: Duration = Duration::from_secs(1);
+const WATCHDOG_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What each thread runs, and for how long.
-type Running = Mutex<Vec<Option<(usize, u64, Stint)>>>;
+type Running = Mutex<Vec<Option<(usize, u64, CpuTimer)>>>;
 
 /// Work of a thread. It lasts as long as the thread has had a core for it, where the system tells: what else the machine does
 /// must decide nothing.
-struct Stint {
+struct CpuTimer {
     /// The thread's folder in `/proc`.
     thread: Option<PathBuf>,
-    busy_before: Duration,
-    begun: Instant,
+    cpu_time_at_start: Duration,
+    started_at: Instant,
 }
 
-impl Stint {
+impl CpuTimer {
     /// The present thread begins.
-    fn begin() -> Self {
+    fn start() -> Self {
         let thread = std::fs::read_link("/proc/thread-self").ok();
         let thread = thread.map(|thread| Path::new("/proc").join(thread));
-        let busy_before = thread.as_deref().and_then(busy);
+        let cpu_time_at_start = thread.as_deref().and_then(cpu_time);
         Self {
-            thread: thread.filter(|_| busy_before.is_some()),
-            busy_before: busy_before.unwrap_or_default(),
-            begun: Instant::now(),
+            thread: thread.filter(|_| cpu_time_at_start.is_some()),
+            cpu_time_at_start: cpu_time_at_start.unwrap_or_default(),
+            started_at: Instant::now(),
         }
     }
 
     /// For how long it has had a core, where the system tells.
-    fn busy(&self) -> Option<Duration> {
-        let now = busy(self.thread.as_deref()?)?;
-        Some(now.saturating_sub(self.busy_before))
+    fn cpu_time(&self) -> Option<Duration> {
+        let now = cpu_time(self.thread.as_deref()?)?;
+        Some(now.saturating_sub(self.cpu_time_at_start))
     }
 
-    fn lasted(&self) -> Duration {
-        self.busy().unwrap_or_else(|| self.begun.elapsed())
+    fn elapsed(&self) -> Duration {
+        self.cpu_time().unwrap_or_else(|| self.started_at.elapsed())
     }
 }
 
 /// What is to be run.
 pub(crate) struct Batch<'a> {
-    pub(crate) subjects: &'a [Subject],
+    pub(crate) sources: &'a [CaseSource],
     /// The seeds of each of them.
     pub(crate) seeds: Range<u64>,
     /// Whether a scenario that names a seed is run with that one alone.
-    pub(crate) prefers_own_seeds: bool,
+    pub(crate) uses_pinned_seeds: bool,
     /// How many run at the same time.
     pub(crate) jobs: usize,
     /// No run begins later.
     pub(crate) time_limit: Option<Duration>,
     /// Whether no run begins after one has failed.
-    pub(crate) stops_at_failure: bool,
+    pub(crate) fail_fast: bool,
 }
 
 /// A run that is over.
-pub(crate) struct Ran {
+pub(crate) struct FinishedRun {
     /// The place of its subject.
-    pub(crate) subject: usize,
+    pub(crate) source: usize,
     pub(crate) report: SeedReport,
     pub(crate) wall: Duration,
     /// For how long it had a core, where the system tells.
-    pub(crate) busy: Option<Duration>,
+    pub(crate) cpu_time: Option<Duration>,
 }
 
 impl Batch<'_> {
     /// How many runs there are.
     pub(crate) fn len(&self) -> usize {
-        let subjects = 0..self.subjects.len();
-        subjects.map(|subject| self.count(subject)).sum()
+        let sources = 0..self.sources.len();
+        sources.map(|source| self.count(source)).sum()
     }
 
     /// The seeds of the subject with this place.
-    pub(crate) fn seeds_of(&self, subject: usize) -> Range<u64> {
-        let scenario = self.subjects[subject].scenario();
-        let own = scenario.and_then(|scenario| scenario.seed);
-        match own.filter(|_| self.prefers_own_seeds) {
+    pub(crate) fn seeds_of(&self, source: usize) -> Range<u64> {
+        let scenario = self.sources[source].scenario();
+        let pinned = scenario.and_then(|scenario| scenario.seed);
+        match pinned.filter(|_| self.uses_pinned_seeds) {
             Some(seed) => seed..seed.saturating_add(1),
             None => self.seeds.clone(),
         }
     }
 
-    fn count(&self, subject: usize) -> usize {
-        let seeds = self.seeds_of(subject);
+    fn count(&self, source: usize) -> usize {
+        let seeds = self.seeds_of(source);
         (seeds.end - seeds.start) as usize
     }
 
     /// Runs all, subject by subject. What is over is taken in the order in which it ends.
-    pub(crate) fn run(&self, mut take: impl FnMut(Ran)) {
-        let begun = Instant::now();
+    pub(crate) fn run(&self, mut on_result: impl FnMut(FinishedRun)) {
+        let start = Instant::now();
         let next = AtomicUsize::new(0);
         let running: Running = Mutex::new((0..self.jobs).map(|_| None).collect());
-        let is_late = || {
+        let is_past_limit = || {
             self.time_limit
-                .is_some_and(|limit| begun.elapsed() >= limit)
+                .is_some_and(|limit| start.elapsed() >= limit)
         };
         std::thread::scope(|scope| {
-            let (done, over) = channel();
+            let (sender, receiver) = channel();
             for job in 0..self.jobs {
-                let (done, next, is_late, running) = (done.clone(), &next, &is_late, &running);
+                let (sender, next, is_past_limit, running) =
+                    (sender.clone(), &next, &is_past_limit, &running);
                 scope.spawn(move || {
                     loop {
                         let number = next.fetch_add(1, Ordering::Relaxed);
-                        if number >= self.len() || is_late() {
+                        if number >= self.len() || is_past_limit() {
                             break;
                         }
-                        let (subject, seed) = self.place(number);
-                        let now_runs = |what| lock(running)[job] = what;
-                        now_runs(Some((subject, seed, Stint::begin())));
-                        let ran = self.one(subject, seed);
-                        now_runs(None);
-                        if done.send(ran).is_err() {
+                        let (source, seed) = self.locate(number);
+                        let set_running = |current| lock(running)[job] = current;
+                        set_running(Some((source, seed, CpuTimer::start())));
+                        let finished = self.run_one(source, seed);
+                        set_running(None);
+                        if sender.send(finished).is_err() {
                             break;
                         }
                     }
                 });
             }
-            drop(done);
+            drop(sender);
             loop {
-                match over.recv_timeout(LOOK) {
-                    Ok(ran) => {
-                        let is_last = self.stops_at_failure && ran.report.failure.is_some();
-                        take(ran);
+                match receiver.recv_timeout(WATCHDOG_INTERVAL) {
+                    Ok(finished) => {
+                        let is_last = self.fail_fast && finished.report.failure.is_some();
+                        on_result(finished);
                         if is_last {
                             break;
                         }
                     }
-                    Err(RecvTimeoutError::Timeout) => self.give_up_endless(&running),
+                    Err(RecvTimeoutError::Timeout) => self.exit_if_hung(&running),
                     Err(RecvTimeoutError::Disconnected) => break,
                 }
             }
@@ -149,58 +150,58 @@ impl Batch<'_> {
     }
 
     /// Ends the program if a run does not end: no thread can be stopped that goes round and round.
-    fn give_up_endless(&self, running: &Running) {
-        let endless = lock(running)
+    fn exit_if_hung(&self, running: &Running) {
+        let hung = lock(running)
             .iter()
             .flatten()
-            .find_map(|(subject, seed, stint)| {
-                (stint.lasted() > PATIENCE).then_some((*subject, *seed))
+            .find_map(|(source, seed, timer)| {
+                (timer.elapsed() > HANG_TIMEOUT).then_some((*source, *seed))
             });
-        let Some((subject, seed)) = endless else {
+        let Some((source, seed)) = hung else {
             return;
         };
-        let (subject, seconds) = (&self.subjects[subject], PATIENCE.as_secs());
+        let (source, seconds) = (&self.sources[source], HANG_TIMEOUT.as_secs());
         let failure = Failure {
             checker: "Simulation hang".to_owned(),
             message: format!(
                 "{} is still running after {seconds} s of CPU time",
-                subject.describe(seed)
+                source.describe(seed)
             ),
         };
-        let mut headline = Headline::new(&failure, &Record::default(), subject.repro(seed));
+        let mut headline = Headline::new(&failure, &Record::default(), source.repro(seed));
         headline.hint = "the end of the trace that the command below prints".to_owned();
         eprintln!("{headline}\n\nTo reproduce:\n{}", headline.command);
         std::process::exit(1);
     }
 
     /// The subject and the seed of a run.
-    fn place(&self, number: usize) -> (usize, u64) {
-        let (mut subject, mut place) = (0, number);
-        while place >= self.count(subject) {
-            place -= self.count(subject);
-            subject += 1;
+    fn locate(&self, number: usize) -> (usize, u64) {
+        let (mut source, mut offset) = (0, number);
+        while offset >= self.count(source) {
+            offset -= self.count(source);
+            source += 1;
         }
-        (subject, self.seeds_of(subject).start + place as u64)
+        (source, self.seeds_of(source).start + offset as u64)
     }
 
-    fn one(&self, subject: usize, seed: u64) -> Ran {
-        let stint = Stint::begin();
-        let report = self.subjects[subject].run(seed, false);
-        Ran {
-            subject,
+    fn run_one(&self, source: usize, seed: u64) -> FinishedRun {
+        let timer = CpuTimer::start();
+        let report = self.sources[source].run(seed, false);
+        FinishedRun {
+            source,
             report,
-            wall: stint.begun.elapsed(),
-            busy: stint.busy(),
+            wall: timer.started_at.elapsed(),
+            cpu_time: timer.cpu_time(),
         }
     }
 }
 
-fn lock(running: &Running) -> std::sync::MutexGuard<'_, Vec<Option<(usize, u64, Stint)>>> {
+fn lock(running: &Running) -> std::sync::MutexGuard<'_, Vec<Option<(usize, u64, CpuTimer)>>> {
     running.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// For how long a thread has had a core in all.
-fn busy(thread: &Path) -> Option<Duration> {
+fn cpu_time(thread: &Path) -> Option<Duration> {
     let text = std::fs::read_to_string(thread.join("schedstat")).ok()?;
     let nanos = text.split_whitespace().next()?.parse().ok()?;
     Some(Duration::from_nanos(nanos))
@@ -211,23 +212,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_thread_that_waits_works_on_nothing() {
+    fn blocked_thread_uses_no_cpu_time() {
         let (ready, begins) = channel();
         let (end, ends) = channel::<()>();
         let waiting = std::thread::spawn(move || {
-            let stint = Stint::begin();
+            let timer = CpuTimer::start();
             ready.send(()).expect("somebody listens");
             ends.recv().expect("somebody says so");
-            (stint.busy(), stint.begun.elapsed())
+            (timer.cpu_time(), timer.started_at.elapsed())
         });
         begins.recv().expect("it begins");
-        let stint = Stint::begin();
-        while stint.lasted() < Duration::from_millis(50) {}
+        let timer = CpuTimer::start();
+        while timer.elapsed() < Duration::from_millis(50) {}
         end.send(()).expect("somebody waits");
-        let (busy, waited) = waiting.join().expect("it does not panic");
+        let (used, waited) = waiting.join().expect("it does not panic");
         assert!(
-            busy.is_none_or(|busy| busy < waited / 2),
-            "{busy:?} of {waited:?}"
+            used.is_none_or(|used| used < waited / 2),
+            "{used:?} of {waited:?}"
         );
     }
 }

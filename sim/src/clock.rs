@@ -9,7 +9,7 @@ use quorate_core::types::Time;
 use crate::random::{Purpose, Stream};
 
 /// The wall clock of an honest machine when a run begins.
-const BEGAN_UNIX_MS: u64 = 1_700_000_000_000;
+const START_UNIX_MS: u64 = 1_700_000_000_000;
 /// A wall clock is off by at most this much when a run begins.
 const WALL_OFFSET_MS_MAX: u64 = 600_000;
 
@@ -25,12 +25,12 @@ pub struct Clock {
     /// What the wall clock shows is this much after (or before) an honest one.
     wall_offset_ms: i64,
     /// That, when the run began.
-    wall_offset_began_ms: i64,
+    initial_wall_offset_ms: i64,
 }
 
 impl Clock {
     /// The clocks of `node`, whose rate is off by at most `rate_ppm_max`.
-    pub fn draw(seed: u64, node: u64, rate_ppm_max: u64) -> Self {
+    pub fn sample(seed: u64, node: u64, rate_ppm_max: u64) -> Self {
         let mut stream = Stream::new(seed, Purpose::Clock, node);
         let local_ns = stream.below(1 << 50);
         let rate = 1_000_000 - rate_ppm_max + stream.between(0, 2 * rate_ppm_max);
@@ -42,7 +42,7 @@ impl Clock {
             rate,
             is_frozen: false,
             wall_offset_ms,
-            wall_offset_began_ms: wall_offset_ms,
+            initial_wall_offset_ms: wall_offset_ms,
         }
     }
 
@@ -108,13 +108,13 @@ impl Clock {
     }
 
     /// The wall clock begins where it began, as on a machine in which nothing keeps it.
-    pub fn forget_wall(&mut self, now_ns: u64) {
-        self.wall_offset_ms = self.wall_offset_began_ms - (now_ns / 1_000_000) as i64;
+    pub fn reset_wall(&mut self, now_ns: u64) {
+        self.wall_offset_ms = self.initial_wall_offset_ms - (now_ns / 1_000_000) as i64;
     }
 
     /// What the wall clock shows, in milliseconds since 1970.
     pub fn unix_ms(&self, now_ns: u64) -> u64 {
-        (BEGAN_UNIX_MS + now_ns / 1_000_000).saturating_add_signed(self.wall_offset_ms)
+        (START_UNIX_MS + now_ns / 1_000_000).saturating_add_signed(self.wall_offset_ms)
     }
 
     fn rebase(&mut self, now_ns: u64) {
@@ -128,9 +128,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_deadline_is_reached_when_the_clock_says_so_and_not_before() {
+    fn when_returns_the_first_instant_at_the_deadline() {
         for node in 0..50 {
-            let clock = Clock::draw(1, node, 50_000);
+            let clock = Clock::sample(1, node, 50_000);
             for delay in [1, 7, 1_000_003, 10_000_000_000] {
                 let deadline = Time(clock.read(1_000_000).0 + delay);
                 let when = clock.when(deadline).unwrap();
@@ -138,24 +138,24 @@ mod tests {
                 assert!(clock.read(when - 1) < deadline);
             }
         }
-        assert_eq!(Clock::draw(1, 1, 0).when(Time::NEVER), None);
+        assert_eq!(Clock::sample(1, 1, 0).when(Time::NEVER), None);
     }
 
     #[test]
-    fn a_frozen_clock_stands_still_and_goes_on_where_it_stood() {
-        let mut clock = Clock::draw(1, 1, 0);
-        let stood = clock.read(1000);
+    fn frozen_clock_resumes_from_the_same_reading() {
+        let mut clock = Clock::sample(1, 1, 0);
+        let frozen_at = clock.read(1000);
         clock.freeze(1000);
-        assert_eq!(clock.read(5000), stood);
-        assert_eq!(clock.when(Time(stood.0 + 1)), None);
+        assert_eq!(clock.read(5000), frozen_at);
+        assert_eq!(clock.when(Time(frozen_at.0 + 1)), None);
         clock.thaw(6000);
-        assert_eq!(clock.read(6007), Time(stood.0 + 7));
-        assert_eq!(clock.when(Time(stood.0 + 7)), Some(6007));
+        assert_eq!(clock.read(6007), Time(frozen_at.0 + 7));
+        assert_eq!(clock.when(Time(frozen_at.0 + 7)), Some(6007));
     }
 
     #[test]
-    fn a_change_of_rate_never_turns_a_clock_back() {
-        let mut clock = Clock::draw(3, 1, 0);
+    fn rate_change_keeps_the_clock_monotonic() {
+        let mut clock = Clock::sample(3, 1, 0);
         let before = clock.read(1_000_000);
         clock.set_rate(1_000_000, 500_000);
         assert_eq!(clock.read(1_000_000), before);
@@ -164,13 +164,13 @@ mod tests {
 
     #[test]
     fn only_the_wall_clock_jumps() {
-        let mut clock = Clock::draw(3, 1, 0);
+        let mut clock = Clock::sample(3, 1, 0);
         let (monotonic, wall) = (clock.read(5), clock.unix_ms(5));
         clock.jump_wall(-3_600_000);
         assert_eq!(clock.read(5), monotonic);
         assert_eq!(clock.unix_ms(5), wall - 3_600_000);
         let later_ns = 77_000_000_000;
-        clock.forget_wall(later_ns);
+        clock.reset_wall(later_ns);
         assert_eq!(clock.unix_ms(later_ns), wall);
     }
 }

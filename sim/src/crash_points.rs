@@ -12,9 +12,10 @@
 use std::fmt;
 
 use crate::cause::Headline;
+pub use crate::compat::crash_points::*;
 use crate::load::{Group, Load, SessionWork, Work};
 use crate::options::{CrashPoint, Options};
-use crate::plan::{Fault, Kind, RotPlace, Target, Trigger};
+use crate::plan::{Fault, Kind, RotTarget, Target, Trigger};
 use crate::record::{Record, record};
 use crate::run::{Failure, run_options};
 
@@ -26,7 +27,7 @@ pub const OPERATIONS: u64 = 200;
 /// A script does not have more disk operations than this.
 const POINTS_MAX: u64 = 20_000;
 /// Runs of the sweep that damages copies.
-const DAMAGES: u64 = 400;
+const BIT_ROT_RUNS: u64 = 400;
 
 /// A set of runs.
 #[derive(Clone, Copy, Debug)]
@@ -34,17 +35,17 @@ pub struct Sweep {
     /// What it tries.
     pub name: &'static str,
     members: u64,
-    cut: Cut,
+    fault: SweepFault,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Cut {
+enum SweepFault {
     /// The power of one machine.
-    One { member: u64 },
+    PowerLossOne { member: u64 },
     /// That of all, when the point of the first comes.
-    All,
+    PowerLossAll,
     /// None; sectors are damaged.
-    Damage,
+    BitRot,
 }
 
 /// All sweeps.
@@ -52,18 +53,30 @@ pub const SWEEPS: [Sweep; 6] = [
     Sweep::new(
         "power loss, single-member cluster",
         1,
-        Cut::One { member: 1 },
+        SweepFault::PowerLossOne { member: 1 },
     ),
-    Sweep::new("power loss on member 1 of 3", 3, Cut::One { member: 1 }),
-    Sweep::new("power loss on member 2 of 3", 3, Cut::One { member: 2 }),
-    Sweep::new("power loss on member 3 of 3", 3, Cut::One { member: 3 }),
-    Sweep::new("power loss on all 3 members", 3, Cut::All),
-    Sweep::new("bit rot on 2 of 3 members", 3, Cut::Damage),
+    Sweep::new(
+        "power loss on member 1 of 3",
+        3,
+        SweepFault::PowerLossOne { member: 1 },
+    ),
+    Sweep::new(
+        "power loss on member 2 of 3",
+        3,
+        SweepFault::PowerLossOne { member: 2 },
+    ),
+    Sweep::new(
+        "power loss on member 3 of 3",
+        3,
+        SweepFault::PowerLossOne { member: 3 },
+    ),
+    Sweep::new("power loss on all 3 members", 3, SweepFault::PowerLossAll),
+    Sweep::new("bit rot on 2 of 3 members", 3, SweepFault::BitRot),
 ];
 
 /// What a sweep came to.
 #[derive(Clone, Debug)]
-pub struct Swept {
+pub struct SweepResult {
     /// Which it was.
     pub sweep: Sweep,
     /// Runs made.
@@ -77,12 +90,16 @@ pub struct Swept {
 }
 
 impl Sweep {
-    const fn new(name: &'static str, members: u64, cut: Cut) -> Self {
-        Self { name, members, cut }
+    const fn new(name: &'static str, members: u64, fault: SweepFault) -> Self {
+        Self {
+            name,
+            members,
+            fault,
+        }
     }
 
     /// Makes every n-th of its runs, so many at a time.
-    pub fn run(self, every: u64, jobs: u64) -> Swept {
+    pub fn run(self, every: u64, jobs: u64) -> SweepResult {
         let parts = std::thread::scope(|scope| {
             let part = |job| scope.spawn(move || self.run_part(every * job, every * jobs));
             let parts: Vec<_> = (0..jobs).map(part).collect();
@@ -91,49 +108,49 @@ impl Sweep {
                 .collect::<Vec<_>>()
         });
         let mut parts = parts.into_iter();
-        let mut swept = parts.next().expect("a job at least");
+        let mut result = parts.next().expect("a job at least");
         for part in parts {
-            swept.runs += part.runs;
-            swept.reached += part.reached;
-            swept.operations = swept.operations.max(part.operations);
-            swept.failures.extend(part.failures);
+            result.runs += part.runs;
+            result.reached += part.reached;
+            result.operations = result.operations.max(part.operations);
+            result.failures.extend(part.failures);
         }
-        swept.failures.sort_by_key(|(point, _)| *point);
-        swept
+        result.failures.sort_by_key(|(point, _)| *point);
+        result
     }
 
-    fn run_part(self, first: u64, step: u64) -> Swept {
-        let mut swept = Swept {
+    fn run_part(self, first: u64, step: u64) -> SweepResult {
+        let mut result = SweepResult {
             sweep: self,
             runs: 0,
             reached: 0,
             operations: 0,
             failures: Vec::new(),
         };
-        let end = match self.cut {
-            Cut::Damage => DAMAGES,
+        let end = match self.fault {
+            SweepFault::BitRot => BIT_ROT_RUNS,
             _ => POINTS_MAX,
         };
         for point in (first..end).step_by(step as usize) {
             let report = run_options(SEED, self.options(point), false);
-            swept.runs += 1;
+            result.runs += 1;
             let count = |kind| report.counts.get(kind).copied().unwrap_or(0);
             let was_reached = count("fuse blown") + count("sector rotted") > 0;
-            swept.reached += u64::from(was_reached);
-            swept.operations = swept.operations.max(count("operation"));
+            result.reached += u64::from(was_reached);
+            result.operations = result.operations.max(count("operation"));
             if let Some(failure) = report.failure {
-                swept.failures.push((point, failure));
-            } else if !was_reached && !matches!(self.cut, Cut::Damage) {
+                result.failures.push((point, failure));
+            } else if !was_reached && !matches!(self.fault, SweepFault::BitRot) {
                 break; // The script has ended before: there are no more points.
             }
         }
-        swept
+        result
     }
 
     fn options(self, point: u64) -> Options {
-        let mut options = Options::draw_calm(SEED);
+        let mut options = Options::sample_without_faults(SEED);
         options.members = self.members;
-        options.load = script();
+        options.load = workload();
         options.safety_ns = 6 * SECOND;
         options.final_power_loss = true;
         options.core_first = false;
@@ -146,16 +163,18 @@ impl Sweep {
         options.network.queue_max = u32::MAX;
         options.disk.stall_ppm = 0;
         options.disk.torn_ppm = 0;
-        match self.cut {
-            Cut::One { member } => options.crash_point = Some(point_of(member, point, false)),
-            Cut::All => options.crash_point = Some(point_of(1, point, true)),
-            Cut::Damage => options.plan = damage(point),
+        match self.fault {
+            SweepFault::PowerLossOne { member } => {
+                options.crash_point = Some(crash_point(member, point, false))
+            }
+            SweepFault::PowerLossAll => options.crash_point = Some(crash_point(1, point, true)),
+            SweepFault::BitRot => options.plan = bit_rot_plan(point),
         }
         options
     }
 }
 
-fn point_of(member: u64, operation: u64, takes_all: bool) -> CrashPoint {
+fn crash_point(member: u64, operation: u64, takes_all: bool) -> CrashPoint {
     CrashPoint {
         member,
         operation,
@@ -164,7 +183,7 @@ fn point_of(member: u64, operation: u64, takes_all: bool) -> CrashPoint {
 }
 
 /// Something of everything that is written, forty operations a second.
-fn script() -> Load {
+fn workload() -> Load {
     let group = |work| Group {
         clients: 2,
         keys: 6,
@@ -176,15 +195,15 @@ fn script() -> Load {
         group(Work::Txn).with_rate(10),
         group(Work::Delete).with_rate(5),
         group(Work::Range { is_local: false }).with_rate(8),
-        group(Work::Lease(SessionWork::USUAL)).with_rate(4),
+        group(Work::Lease(SessionWork::DEFAULT)).with_rate(4),
         group(Work::Compaction { behind_max: 10 }).with_rate(2),
         group(Work::Checkpoint).with_rate(2),
     ])
 }
 
 /// Two members have a sector changed, somewhere, some time; then all of them are started anew.
-fn damage(point: u64) -> Vec<Fault> {
-    let places = [RotPlace::Log, RotPlace::Image, RotPlace::Anywhere];
+fn bit_rot_plan(point: u64) -> Vec<Fault> {
+    let rot_targets = [RotTarget::Log, RotTarget::Image, RotTarget::Anywhere];
     let at_ns = SECOND + point * 37 % 400 * SECOND / 100;
     let fault = |name: &str, kind, target, at_ns| Fault {
         name: name.to_owned(),
@@ -194,8 +213,8 @@ fn damage(point: u64) -> Vec<Fault> {
         until: Trigger::At(0),
     };
     let rot = |member: u64| {
-        let place = places[((point + member) % 3) as usize];
-        let kind = Kind::Rot(place);
+        let rot_target = rot_targets[((point + member) % 3) as usize];
+        let kind = Kind::Rot(rot_target);
         let target = Target::Member((point + member) % 3 + 1);
         fault("rot", kind, target, at_ns + member)
     };
@@ -211,7 +230,7 @@ fn damage(point: u64) -> Vec<Fault> {
     plan
 }
 
-impl Swept {
+impl SweepResult {
     /// The headline of the first failure, if there is one. It reruns that crash point.
     pub fn headline(&self, command: &str) -> Option<Headline> {
         let (point, failure) = self.failures.first()?;
@@ -223,7 +242,7 @@ impl Swept {
     }
 }
 
-impl fmt::Display for Swept {
+impl fmt::Display for SweepResult {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
             sweep,
@@ -239,7 +258,7 @@ impl fmt::Display for Swept {
             failures.len()
         )?;
         for (point, failure) in failures.iter().take(10) {
-            let evidence = Record::default().plain(&failure.message);
+            let evidence = Record::default().simplify(&failure.message);
             write!(
                 f,
                 "\n  crash point {point}: {}: {evidence}",

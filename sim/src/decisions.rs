@@ -19,23 +19,24 @@ use std::fmt;
 use std::ops::Range;
 use std::str::FromStr;
 
-use crate::draws::{self, Purpose};
-use crate::record::{self, Draw};
+pub use crate::compat::decisions::*;
+use crate::prng::{self, Purpose};
+use crate::record::{self, RandomChoice};
 
 thread_local! {
     /// The recorder of the run that is made on this thread.
-    static BOOK: RefCell<Option<Book>> = const { RefCell::new(None) };
+    static RECORDER: RefCell<Option<Recorder>> = const { RefCell::new(None) };
     /// What is left to chance in the run that is made on this thread.
-    static CHANCE: Cell<Chance> = const { Cell::new(Chance::ALL) };
+    static RANDOM_SOURCES: Cell<RandomSources> = const { Cell::new(RandomSources::ALL) };
 }
 
 /// What is left to chance in a run. The draws of everything else are plain: numbers from the middle, and nothing happens
 /// that is less likely than not.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Chance(u32);
+pub struct RandomSources(u32);
 
 /// What can be left to chance, by the names that scenarios use.
-pub const CHANCES: &[(&str, &[Purpose])] = &[
+pub const SOURCES: &[(&str, &[Purpose])] = &[
     ("clients", &[Purpose::Client]),
     ("members", &[Purpose::Node, Purpose::Restart]),
     ("network", &[Purpose::Network]),
@@ -52,7 +53,7 @@ pub const CHANCES: &[(&str, &[Purpose])] = &[
     ),
 ];
 
-impl Chance {
+impl RandomSources {
     /// Everything.
     pub const ALL: Self = Self(u32::MAX);
 
@@ -64,14 +65,14 @@ impl Chance {
     /// The same, without what has this name among [`CHANCES`].
     #[must_use]
     pub fn without(self, name: &str) -> Self {
-        let named = CHANCES.iter().filter(|(known, _)| *known == name);
+        let named = SOURCES.iter().filter(|(known, _)| *known == name);
         let purposes = named.flat_map(|(_, purposes)| *purposes);
         Self(purposes.fold(self.0, |left, purpose| left & !(1 << *purpose as u32)))
     }
 
     /// The names of [`CHANCES`] that are left to chance.
     pub fn names(self) -> impl Iterator<Item = &'static str> {
-        let left = CHANCES
+        let left = SOURCES
             .iter()
             .filter(move |(_, purposes)| self.has(purposes[0]));
         left.map(|(name, _)| *name)
@@ -79,21 +80,21 @@ impl Chance {
 }
 
 /// Does something in which only this is left to chance.
-pub fn with_chance<T>(chance: Chance, run: impl FnOnce() -> T) -> T {
-    let before = CHANCE.replace(chance);
+pub fn with_random_sources<T>(sources: RandomSources, run: impl FnOnce() -> T) -> T {
+    let before = RANDOM_SOURCES.replace(sources);
     let result = run();
-    CHANCE.set(before);
+    RANDOM_SOURCES.set(before);
     result
 }
 
 /// What is left to chance in the present run.
-pub(crate) fn present_chance() -> Chance {
-    CHANCE.get()
+pub(crate) fn current_random_sources() -> RandomSources {
+    RANDOM_SOURCES.get()
 }
 
 /// Draws that come out otherwise without being named: those that are made during some events of the run.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Fresh {
+pub struct Resample {
     /// The events, by their number in the trace: draws that are made after the first of them and before the last.
     pub events: Range<u64>,
     /// What the new draws follow from.
@@ -133,14 +134,14 @@ pub struct LogError {
 }
 
 #[derive(Debug, Default)]
-struct Book {
+struct Recorder {
     /// (purpose, node, draws) of each stream that was made; a stream's number is its place plus one.
     streams: Vec<(u64, u64, u64)>,
-    numbers: BTreeMap<(u64, u64), u32>,
+    stream_ids: BTreeMap<(u64, u64), u32>,
     edits: Edits,
     /// Edits that a draw has met.
-    met: Edits,
-    fresh: Option<Fresh>,
+    applied_edits: Edits,
+    resample: Option<Resample>,
     /// The last event of the trace.
     event: u64,
 }
@@ -148,67 +149,77 @@ struct Book {
 /// Does something that draws from streams of `seed` that it makes itself, with these edits. Returns what came of it and
 /// the log of it.
 pub fn record<T>(seed: u64, edits: Edits, run: impl FnOnce() -> T) -> (T, Log) {
-    record_fresh(seed, edits, None, run)
+    record_resampled(seed, edits, None, run)
 }
 
 /// The same, with fresh draws for a part of the run; the log has them as edits.
-pub fn record_fresh<T>(
+pub fn record_resampled<T>(
     seed: u64,
     edits: Edits,
-    fresh: Option<Fresh>,
+    resample: Option<Resample>,
     run: impl FnOnce() -> T,
 ) -> (T, Log) {
-    let book = Book {
+    let recorder = Recorder {
         edits,
-        fresh,
-        ..Book::default()
+        resample,
+        ..Recorder::default()
     };
-    let before = BOOK.replace(Some(book));
+    let before = RECORDER.replace(Some(recorder));
     let result = run();
-    let book = BOOK.replace(before).expect("the book that was put there");
-    let streams = book.streams.iter().filter(|(_, _, draws)| *draws > 0);
+    let recorder = RECORDER
+        .replace(before)
+        .expect("the book that was put there");
+    let streams = recorder
+        .streams
+        .iter()
+        .filter(|(_, _, samples)| *samples > 0);
     let log = Log {
         seed,
         streams: streams
-            .map(|&(purpose, node, draws)| ((purpose, node), draws))
+            .map(|&(purpose, node, samples)| ((purpose, node), samples))
             .collect(),
-        edits: book.met,
+        edits: recorder.applied_edits,
     };
     (result, log)
 }
 
 /// A stream is made. Its number, or 0 if the run is not recorded.
 pub(crate) fn on_stream(purpose: u64, node: u64) -> u32 {
-    BOOK.with_borrow_mut(|book| {
-        let Some(book) = book else { return 0 };
-        let next = u32::try_from(book.streams.len() + 1).expect("few streams");
-        let number = *book.numbers.entry((purpose, node)).or_insert(next);
+    RECORDER.with_borrow_mut(|recorder| {
+        let Some(recorder) = recorder else { return 0 };
+        let next = u32::try_from(recorder.streams.len() + 1).expect("few streams");
+        let number = *recorder.stream_ids.entry((purpose, node)).or_insert(next);
         if number == next {
-            book.streams.push((purpose, node, 0));
+            recorder.streams.push((purpose, node, 0));
         }
         number
     })
 }
 
 /// A stream with a number is drawn from: what comes out.
-pub(crate) fn on_draw(number: u32, counter: u64, value: u64) -> u64 {
-    BOOK.with_borrow_mut(|book| {
-        let Some(book) = book else { return value };
-        let (purpose, node, draws) = &mut book.streams[number as usize - 1];
-        *draws = counter.max(*draws);
+pub(crate) fn on_sample(number: u32, counter: u64, value: u64) -> u64 {
+    RECORDER.with_borrow_mut(|recorder| {
+        let Some(recorder) = recorder else {
+            return value;
+        };
+        let (purpose, node, samples) = &mut recorder.streams[number as usize - 1];
+        *samples = counter.max(*samples);
         let decision = Decision {
             purpose: *purpose,
             node: *node,
             counter,
         };
-        let fresh = book.fresh.as_ref();
-        let fresh = fresh.filter(|fresh| fresh.events.contains(&book.event));
-        let fresh = fresh.map(|fresh| draws::draw_at(fresh.salt, *purpose, *node, counter));
-        let edited = book.edits.get(&decision).copied().or(fresh);
-        book.met.extend(edited.map(|edited| (decision, edited)));
+        let resample = recorder.resample.as_ref();
+        let resample = resample.filter(|resample| resample.events.contains(&recorder.event));
+        let resample =
+            resample.map(|resample| prng::sample_at(resample.salt, *purpose, *node, counter));
+        let edited = recorder.edits.get(&decision).copied().or(resample);
+        recorder
+            .applied_edits
+            .extend(edited.map(|edited| (decision, edited)));
         let value = edited.unwrap_or(value);
         record::add(|record| {
-            record.draws.push(Draw {
+            record.draws.push(RandomChoice {
                 after: record.now(),
                 purpose: decision.purpose,
                 node: decision.node,
@@ -224,38 +235,40 @@ pub(crate) fn on_draw(number: u32, counter: u64, value: u64) -> u64 {
 pub(crate) fn on_event(event: u64) {
     #[cfg(feature = "museum")]
     quorate_core::museum::on_event(event);
-    BOOK.with_borrow_mut(|book| {
-        if let Some(book) = book {
-            book.event = event;
+    RECORDER.with_borrow_mut(|recorder| {
+        if let Some(recorder) = recorder {
+            recorder.event = event;
         }
     });
 }
 
 impl Log {
     /// What a draw came to; `None` if the run did not make it.
-    pub fn drawn(&self, decision: Decision) -> Option<u64> {
+    pub fn value_of(&self, decision: Decision) -> Option<u64> {
         let Decision {
             purpose,
             node,
             counter,
         } = decision;
-        let draws = *self.streams.get(&(purpose, node))?;
-        if counter == 0 || counter > draws {
+        let samples = *self.streams.get(&(purpose, node))?;
+        if counter == 0 || counter > samples {
             return None;
         }
         let edited = self.edits.get(&decision).copied();
-        Some(edited.unwrap_or_else(|| draws::draw_at(self.seed, purpose, node, counter)))
+        Some(edited.unwrap_or_else(|| prng::sample_at(self.seed, purpose, node, counter)))
     }
 
     /// Every draw of the run, stream by stream.
     pub fn decisions(&self) -> impl Iterator<Item = Decision> {
-        self.streams.iter().flat_map(|(&(purpose, node), &draws)| {
-            (1..=draws).map(move |counter| Decision {
-                purpose,
-                node,
-                counter,
+        self.streams
+            .iter()
+            .flat_map(|(&(purpose, node), &samples)| {
+                (1..=samples).map(move |counter| Decision {
+                    purpose,
+                    node,
+                    counter,
+                })
             })
-        })
     }
 
     /// Makes the run again, with the edits that it had and these.
@@ -269,8 +282,8 @@ impl Log {
 impl fmt::Display for Log {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "decisions 1\nseed {}", self.seed)?;
-        for ((purpose, node), draws) in &self.streams {
-            writeln!(f, "stream {purpose} {node} {draws}")?;
+        for ((purpose, node), samples) in &self.streams {
+            writeln!(f, "stream {purpose} {node} {samples}")?;
         }
         for (edit, value) in &self.edits {
             let Decision {
@@ -296,8 +309,8 @@ impl FromStr for Log {
             match (word, numbers.map_err(|_| error.clone())?.as_slice()) {
                 ("decisions", [1]) if line == 1 => {}
                 ("seed", &[seed]) if line == 2 => log.seed = seed,
-                ("stream", &[purpose, node, draws]) if line > 2 => {
-                    log.streams.insert((purpose, node), draws);
+                ("stream", &[purpose, node, samples]) if line > 2 => {
+                    log.streams.insert((purpose, node), samples);
                 }
                 ("edit", &[purpose, node, counter, value]) if line > 2 => {
                     let decision = Decision {
@@ -333,11 +346,11 @@ mod tests {
     use crate::run::{SeedReport, run_options, run_seed};
 
     fn run(seed: u64) -> SeedReport {
-        run_options(seed, Options::draw(seed), false)
+        run_options(seed, Options::sample(seed), false)
     }
 
     #[test]
-    fn a_log_replayed_is_the_same_run() {
+    fn replaying_a_log_reproduces_the_run() {
         for seed in 20..24 {
             let plain = run_seed(seed, false);
             let (first, log) = record(seed, Edits::new(), || run(seed));
@@ -354,18 +367,18 @@ mod tests {
     }
 
     #[test]
-    fn an_edit_changes_the_run_and_is_part_of_its_log() {
+    fn edit_changes_the_run_and_is_logged() {
         let seed = 21;
         let (first, log) = record(seed, Edits::new(), || run(seed));
         let client = |decision: &Decision| decision.purpose == Purpose::Client as u64;
         let decision = log.decisions().find(client).expect("clients draw");
-        let value = log.drawn(decision).unwrap();
+        let value = log.value_of(decision).unwrap();
         let (same, _) = log.replay(&Edits::from([(decision, value)]), || run(seed));
         assert_eq!(same.hash, first.hash, "what the seed says anyway");
         let edits = Edits::from([(decision, !value)]);
         let (edited, edited_log) = log.replay(&edits, || run(seed));
         assert_ne!(edited.hash, first.hash);
-        assert_eq!(edited_log.drawn(decision), Some(!value));
+        assert_eq!(edited_log.value_of(decision), Some(!value));
         let text = edited_log.to_string();
         let again = text.parse::<Log>().unwrap();
         assert_eq!(again, edited_log);
@@ -374,20 +387,20 @@ mod tests {
     }
 
     #[test]
-    fn an_edit_of_what_is_never_drawn_is_none() {
-        let nowhere = Decision {
+    fn edit_of_an_unused_decision_is_ignored() {
+        let unused = Decision {
             purpose: 1,
             node: 99,
             counter: 1,
         };
-        let (report, log) = record(20, Edits::from([(nowhere, 0)]), || run(20));
+        let (report, log) = record(20, Edits::from([(unused, 0)]), || run(20));
         assert_eq!(report.hash, run_seed(20, false).hash);
         assert!(log.edits.is_empty());
-        assert_eq!(log.drawn(nowhere), None);
+        assert_eq!(log.value_of(unused), None);
     }
 
     #[test]
-    fn what_is_no_log_is_refused_with_its_line() {
+    fn parse_error_reports_the_line_number() {
         for (text, line) in [
             ("", 1),
             ("decisions 1\n", 1),

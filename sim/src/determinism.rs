@@ -7,7 +7,7 @@ use quorate_sim::scenario::ScenarioError;
 use serde_json::json;
 
 use crate::arguments::RunArguments;
-use crate::output::{count, say};
+use crate::output::{count, emit};
 
 /// A run whose two traces differ.
 struct Difference {
@@ -20,15 +20,13 @@ struct Difference {
 
 /// Checks the seeds. Exit code 1 when a seed's traces differ.
 pub(crate) fn check(arguments: &RunArguments) -> Result<ExitCode, ScenarioError> {
-    let subjects = arguments.subjects()?;
-    let subjects = subjects
-        .iter()
-        .filter(|subject| subject.skipped().is_none());
+    let sources = arguments.sources()?;
+    let sources = sources.iter().filter(|source| source.skipped().is_none());
     let seeds = arguments.range();
-    let runs = subjects.count() as u64 * (seeds.end - seeds.start);
+    let runs = sources.count() as u64 * (seeds.end - seeds.start);
     Ok(match compare(arguments, runs) {
         Ok(differing) => {
-            tell(arguments, runs, &differing);
+            print_result(arguments, runs, &differing);
             ExitCode::from(u8::from(!differing.is_empty()))
         }
         Err(error) => {
@@ -43,13 +41,13 @@ fn compare(arguments: &RunArguments, runs: u64) -> io::Result<Vec<Difference>> {
     let seeds = arguments.range();
     let seeds = format!("{}..{}", seeds.start, seeds.end);
     let jobs = arguments.jobs.to_string();
-    let mut parts = vec!["run", "--hashes", "--seeds", &seeds, "--jobs", &jobs];
-    parts.extend(arguments.scenarios.iter().map(String::as_str));
+    let mut args = vec!["run", "--hashes", "--seeds", &seeds, "--jobs", &jobs];
+    args.extend(arguments.scenarios.iter().map(String::as_str));
     if arguments.standard {
-        parts.push("--standard");
+        args.push("--standard");
     }
-    let first = start(&parts)?;
-    let second = start(&parts)?;
+    let first = start(&args)?;
+    let second = start(&args)?;
     let (first, second) = (first.wait_with_output()?, second.wait_with_output()?);
     let (first, second) = (sorted_lines(&first.stdout), sorted_lines(&second.stdout));
     if first.len() as u64 != runs || second.len() as u64 != runs {
@@ -69,9 +67,9 @@ fn compare(arguments: &RunArguments, runs: u64) -> io::Result<Vec<Difference>> {
     Ok(differing)
 }
 
-fn start(parts: &[&str]) -> io::Result<std::process::Child> {
+fn start(args: &[&str]) -> io::Result<std::process::Child> {
     let mut command = Command::new(std::env::current_exe()?);
-    command.args(parts).stdout(Stdio::piped()).spawn()
+    command.args(args).stdout(Stdio::piped()).spawn()
 }
 
 /// What was run, its seed and the hash, of each line.
@@ -91,10 +89,10 @@ fn sorted_lines(output: &[u8]) -> Vec<((String, u64), String)> {
 /// The first line of the readable traces that differs.
 fn first_difference(seed: u64, argument: &str) -> io::Result<String> {
     let seed = seed.to_string();
-    let mut parts = vec!["repro", seed.as_str()];
-    parts.extend(Some(argument.trim_start()).filter(|argument| !argument.is_empty()));
-    let first = start(&parts)?.wait_with_output()?.stdout;
-    let second = start(&parts)?.wait_with_output()?.stdout;
+    let mut args = vec!["repro", seed.as_str()];
+    args.extend(Some(argument.trim_start()).filter(|argument| !argument.is_empty()));
+    let first = start(&args)?.wait_with_output()?.stdout;
+    let second = start(&args)?.wait_with_output()?.stdout;
     let (first, second) = (
         String::from_utf8_lossy(&first),
         String::from_utf8_lossy(&second),
@@ -110,23 +108,23 @@ fn first_difference(seed: u64, argument: &str) -> io::Result<String> {
 }
 
 /// The command that shows it again.
-fn again(difference: &Difference) -> String {
+fn repro_command(difference: &Difference) -> String {
     let Difference { seed, argument, .. } = difference;
     format!("cargo run --release -p quorate-sim -- check-determinism{argument} --seed {seed}")
 }
 
-fn tell(arguments: &RunArguments, runs: u64, differing: &[Difference]) {
+fn print_result(arguments: &RunArguments, runs: u64, differing: &[Difference]) {
     if arguments.json {
         let differing = differing.iter().map(|difference| {
             json!({
                 "scenario": difference.argument.trim_start(),
                 "seed": difference.seed,
                 "first_difference": difference.event,
-                "repro": again(difference),
+                "repro": repro_command(difference),
             })
         });
         let differing = differing.collect::<Vec<_>>();
-        say(json!({"seeds": runs, "differing": differing}).to_string());
+        emit(json!({"seeds": runs, "differing": differing}).to_string());
         return;
     }
     for difference in differing {
@@ -135,17 +133,17 @@ fn tell(arguments: &RunArguments, runs: u64, differing: &[Difference]) {
             argument,
             event,
         } = difference;
-        say(format_args!(
+        emit(format_args!(
             "seed {seed}{argument} is NOT deterministic; first difference: {event}"
         ));
-        say(format_args!("  {}", again(difference)));
+        emit(format_args!("  {}", repro_command(difference)));
     }
     let verdict = if differing.is_empty() {
         "PASSED"
     } else {
         "FAILED"
     };
-    say(format_args!(
+    emit(format_args!(
         "{verdict}: ran {} twice, {} with different traces",
         count(runs, "seed"),
         differing.len()

@@ -6,15 +6,15 @@ use std::time::Duration;
 use quorate_sim::cause::fault_label;
 use quorate_sim::load::{self, Group, WatchStart, Work};
 use quorate_sim::options::Options;
-use quorate_sim::plan::{Alteration, Fault, Kind, RotPlace, Shape, Target, Trigger, Way};
+use quorate_sim::plan::{Alteration, Direction, Fault, Kind, RotTarget, Shape, Target, Trigger};
 
+use crate::case_source::CaseSource;
 use crate::output::count;
-use crate::subject::Subject;
 
 /// The schedule of a seed.
-pub(crate) fn explain(subject: &Subject, seed: u64) -> String {
-    let concrete = subject.concrete(seed);
-    let mut text = format!("Configuration of {}:\n", subject.describe(seed));
+pub(crate) fn explain(source: &CaseSource, seed: u64) -> String {
+    let concrete = source.concrete(seed);
+    let mut text = format!("Configuration of {}:\n", source.describe(seed));
     let options = &concrete.options;
     for (name, line) in settings(options) {
         writeln!(text, "  {name:<9} {line}").expect("a string takes everything");
@@ -24,9 +24,9 @@ pub(crate) fn explain(subject: &Subject, seed: u64) -> String {
     }
     let mut by_time: Vec<_> = options.plan.iter().enumerate().collect();
     by_time.sort_by_key(|(_, fault)| fault.from.latest_ns());
-    for (place, fault) in by_time {
+    for (index, fault) in by_time {
         let line = fault_line(fault, &options.plan);
-        writeln!(text, "  fault {place:>3} {line}").expect("a string takes everything");
+        writeln!(text, "  fault {index:>3} {line}").expect("a string takes everything");
     }
     for id in &concrete.absent {
         writeln!(text, "  omitted   {id}: not selected for this seed")
@@ -37,8 +37,8 @@ pub(crate) fn explain(subject: &Subject, seed: u64) -> String {
 
 fn settings(options: &Options) -> [(&'static str, String); 6] {
     let ns = Duration::from_nanos;
-    let yes = |is: bool, text: &str| {
-        if is {
+    let suffix_if = |condition: bool, text: &str| {
+        if condition {
             format!(", {text}")
         } else {
             String::new()
@@ -59,15 +59,15 @@ fn settings(options: &Options) -> [(&'static str, String); 6] {
         count(options.members, "member"),
         options.tick,
         options.election_ticks,
-        yes(options.pre_vote, "pre-vote on"),
+        suffix_if(options.pre_vote, "pre-vote on"),
         options.request_timeout,
     );
     let time = format!(
         "workload and faults for {:?}, restart delay about {:?}{}{}",
         ns(options.safety_ns),
         ns(options.restart_ns),
-        yes(options.core_first, "only a quorum heals at first"),
-        yes(options.final_power_loss, "final power loss on all members"),
+        suffix_if(options.core_first, "only a quorum heals at first"),
+        suffix_if(options.final_power_loss, "final power loss on all members"),
     );
     let storage = format!(
         "checkpoint after {} B, Raft log cache {} B, max append {} B, WAL segments {} B{}, input batching {:?}",
@@ -75,7 +75,7 @@ fn settings(options: &Options) -> [(&'static str, String); 6] {
         storage.log_bytes_in_memory_max,
         storage.append_bytes_max,
         storage.segment_bytes,
-        yes(storage.prepares_segments, "preallocated"),
+        suffix_if(storage.prepares_segments, "preallocated"),
         ns(storage.turn_ns),
     );
     let disk = format!(
@@ -97,7 +97,7 @@ fn settings(options: &Options) -> [(&'static str, String); 6] {
             "messages",
             network.queue_max == u32::MAX
         ),
-        yes(
+        suffix_if(
             network.hold,
             "partitions delay messages instead of dropping them"
         ),
@@ -113,7 +113,7 @@ fn settings(options: &Options) -> [(&'static str, String); 6] {
             "clocks",
             format!(
                 "drift up to {deviation}%{}",
-                yes(
+                suffix_if(
                     options.clocks.forget,
                     "every process starts at the same wall clock time"
                 ),
@@ -123,12 +123,12 @@ fn settings(options: &Options) -> [(&'static str, String); 6] {
 }
 
 /// Parts per million as a percentage.
-fn ppm(share: u32) -> String {
-    format!("{}%", f64::from(share) / 10_000.0)
+fn ppm(rate: u32) -> String {
+    format!("{}%", f64::from(rate) / 10_000.0)
 }
 
 fn load(group: &Group) -> String {
-    let pace = Duration::from_nanos(group.think_ns);
+    let think_time = Duration::from_nanos(group.think_ns);
     let target = match group.target {
         load::Target::Any => "on random members",
         load::Target::Each => "spread over the members",
@@ -136,7 +136,7 @@ fn load(group: &Group) -> String {
         load::Target::Follower => "on followers",
     };
     format!(
-        "{:<18} {} {target}, {}, values up to {} B, think time {pace:?}{}",
+        "{:<18} {} {target}, {}, values up to {} B, think time {think_time:?}{}",
         group.work.name(),
         count(group.clients, "client"),
         count(group.keys, "key"),
@@ -196,7 +196,7 @@ fn fault_line(fault: &Fault, plan: &[Fault]) -> String {
         Target::Leader => "the leader".to_owned(),
         Target::Follower => "a follower".to_owned(),
     };
-    let from = moment(&fault.from, "at");
+    let from = describe_trigger(&fault.from, "at");
     let mut line = format!(
         "{:<22} {from}: {}",
         fault.name,
@@ -204,7 +204,7 @@ fn fault_line(fault: &Fault, plan: &[Fault]) -> String {
     );
     line.extend(fault_details(&fault.kind).map(|details| format!(" ({details})")));
     if !fault.kind.is_momentary() {
-        line += &format!(" {}", moment(&fault.until, "for"));
+        line += &format!(" {}", describe_trigger(&fault.until, "for"));
     }
     format!("{line}, target: {target}")
 }
@@ -213,20 +213,23 @@ fn fault_details(kind: &Kind) -> Option<String> {
     Some(match kind {
         Kind::Fuse(operations) => format!("after {}", count(*operations, "disk operation")),
         Kind::FullDisk(bytes) => format!("{bytes} B free"),
-        Kind::SlowDisk(times) | Kind::SlowLinks(times) => format!("{times} times slower"),
-        Kind::Rot(RotPlace::Anywhere) => "in any file".to_owned(),
-        Kind::Rot(RotPlace::Log) => "in the WAL".to_owned(),
-        Kind::Rot(RotPlace::Image) => "in the checkpoint".to_owned(),
+        Kind::SlowDisk(factor) | Kind::SlowLinks(factor) => format!("{factor} times slower"),
+        Kind::Rot(RotTarget::Anywhere) => "in any file".to_owned(),
+        Kind::Rot(RotTarget::Log) => "in the WAL".to_owned(),
+        Kind::Rot(RotTarget::Image) => "in the checkpoint".to_owned(),
         Kind::Alter(Alteration::Value) => "wrong value".to_owned(),
         Kind::Alter(Alteration::Revision) => "wrong revision".to_owned(),
         Kind::Alter(Alteration::Missing) => "missing key".to_owned(),
         Kind::Alter(Alteration::Extra) => "extra key".to_owned(),
-        Kind::Partition(shape, way) => partition(*shape, *way),
-        Kind::Flap(shape, way, period_ns) => {
+        Kind::Partition(shape, direction) => partition(*shape, *direction),
+        Kind::Flap(shape, direction, period_ns) => {
             let period = Duration::from_nanos(*period_ns);
-            format!("{}, toggles every {period:?}", partition(*shape, *way))
+            format!(
+                "{}, toggles every {period:?}",
+                partition(*shape, *direction)
+            )
         }
-        Kind::LossyLinks(share) => ppm(*share),
+        Kind::LossyLinks(rate) => ppm(*rate),
         Kind::NarrowLinks(bytes) => format!("{bytes} B/s"),
         Kind::ClockRate(rate_ppm) => format!("{} times real time", *rate_ppm as f64 / 1e6),
         Kind::WallJump(by_ms) => format!("{by_ms:+} ms"),
@@ -234,7 +237,7 @@ fn fault_details(kind: &Kind) -> Option<String> {
     })
 }
 
-fn partition(shape: Shape, way: Way) -> String {
+fn partition(shape: Shape, direction: Direction) -> String {
     let shape = match shape {
         Shape::Isolate => "target isolated".to_owned(),
         Shape::Split(size) => format!("group of {size} isolated"),
@@ -242,14 +245,14 @@ fn partition(shape: Shape, way: Way) -> String {
         Shape::Bridge => "two halves bridged by the target".to_owned(),
         Shape::Shatter => "all members isolated".to_owned(),
     };
-    match way {
-        Way::Both => shape,
-        Way::Out => shape + ", outbound only",
-        Way::In => shape + ", inbound only",
+    match direction {
+        Direction::Both => shape,
+        Direction::Out => shape + ", outbound only",
+        Direction::In => shape + ", inbound only",
     }
 }
 
-fn moment(trigger: &Trigger, word: &str) -> String {
+fn describe_trigger(trigger: &Trigger, word: &str) -> String {
     let seconds = |at_ns: u64| format!("{:.3} s", at_ns as f64 / 1e9);
     match trigger {
         Trigger::At(at_ns) => format!("{word} {}", seconds(*at_ns)),

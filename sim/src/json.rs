@@ -7,21 +7,25 @@ use quorate_sim::plan::KINDS;
 use quorate_sim::points;
 use serde_json::json;
 
-use crate::batch::Ran;
+use crate::batch::FinishedRun;
+use crate::case_source::CaseSource;
 use crate::report::Summary;
-use crate::subject::Subject;
 
 /// The line of a seed. Only failing seeds that get a report have a headline.
-pub(crate) fn of_seed(subject: &Subject, ran: &Ran, headline: Option<&Headline>) -> String {
-    let report = &ran.report;
+pub(crate) fn seed_line(
+    source: &CaseSource,
+    finished: &FinishedRun,
+    headline: Option<&Headline>,
+) -> String {
+    let report = &finished.report;
     let failure = report.failure.as_ref();
     let faults = KINDS.iter().filter_map(|kind| {
         let count = report.counts.get(kind)?;
         Some((*kind, *count))
     });
-    let command = failure.map(|_| subject.repro(report.seed));
+    let command = failure.map(|_| source.repro(report.seed));
     let mut line = json!({
-        "scenario": subject.scenario().map(|scenario| &scenario.name),
+        "scenario": source.scenario().map(|scenario| &scenario.name),
         "seed": report.seed,
         "verdict": if failure.is_none() { "pass" } else { "fail" },
         "checker": failure.map(|failure| &failure.checker),
@@ -29,10 +33,10 @@ pub(crate) fn of_seed(subject: &Subject, ran: &Ran, headline: Option<&Headline>)
         "trace_hash": report.hash.map(|hash| hash.to_string()),
         "events": report.events,
         "sim_seconds": report.simulated_ns as f64 / 1e9,
-        "wall_seconds": ran.wall.as_secs_f64(),
+        "wall_seconds": finished.wall.as_secs_f64(),
         "faults": faults.collect::<BTreeMap<_, _>>(),
         "facts": report.facts.iter().collect::<BTreeMap<_, _>>(),
-        "points": points_of(&report.counts),
+        "points": reached_points(&report.counts),
         "repro": command,
     });
     if let Some(headline) = headline {
@@ -42,32 +46,32 @@ pub(crate) fn of_seed(subject: &Subject, ran: &Ran, headline: Option<&Headline>)
 }
 
 /// The line of a scenario, or of all random seeds, after all its seeds.
-pub(crate) fn of_summary(subject: &Subject, summary: &Summary) -> String {
+pub(crate) fn summary_line(source: &CaseSource, summary: &Summary) -> String {
     let faults = summary.faults().filter(|(_, count)| *count > 0);
     let line = json!({
-        "scenario": subject.scenario().map(|scenario| &scenario.name),
+        "scenario": source.scenario().map(|scenario| &scenario.name),
         "summary": true,
-        "verdict": if summary.is_good() { "pass" } else { "fail" },
+        "verdict": if summary.passed() { "pass" } else { "fail" },
         "seeds": summary.seeds,
         "failed": summary.failures,
         "unmet": summary.unmet,
         "events": summary.events,
         "sim_seconds": summary.simulated_ns as f64 / 1e9,
         "wall_seconds": summary.wall.as_secs_f64(),
-        "core_seconds": summary.busy.as_secs_f64(),
+        "core_seconds": summary.cpu_time.as_secs_f64(),
         "faults": faults.collect::<BTreeMap<_, _>>(),
         "facts": summary.facts.iter().collect::<BTreeMap<_, _>>(),
-        "points": points_of(&summary.counts),
+        "points": reached_points(&summary.counts),
     });
     line.to_string()
 }
 
 /// The line of a scenario that was not run.
-pub(crate) fn of_skipped(name: &str, reason: &str) -> String {
+pub(crate) fn skipped_line(name: &str, reason: &str) -> String {
     json!({"scenario": name, "verdict": "skipped", "message": reason}).to_string()
 }
 
-fn points_of(counts: &BTreeMap<&'static str, u64>) -> BTreeMap<&'static str, u64> {
+fn reached_points(counts: &BTreeMap<&'static str, u64>) -> BTreeMap<&'static str, u64> {
     points::reached(counts)
         .filter(|(_, count)| *count > 0)
         .collect()

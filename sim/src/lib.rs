@@ -1,22 +1,22 @@
 //! The deterministic simulator of Quorate.
 #![forbid(unsafe_code)]
 
-mod by_member;
+pub mod budget;
 pub mod cause;
 pub mod check;
 pub mod clock;
+mod compat;
 pub mod crash_points;
 pub mod debug;
 pub mod decisions;
 pub mod disk;
-mod draws;
-pub mod effort;
 pub mod embedded;
 pub mod evidence;
 pub mod history;
 mod initial_members;
 mod labels;
 pub mod load;
+mod member_map;
 pub mod model;
 #[cfg(feature = "museum")]
 pub mod museum;
@@ -26,6 +26,7 @@ pub mod options;
 pub mod page;
 pub mod plan;
 pub mod points;
+mod prng;
 pub mod random;
 pub mod record;
 pub mod run;
@@ -34,3 +35,4 @@ pub mod shrink;
 pub mod trace;
 mod units;
 pub mod world;
+pub use self::compat::root::*;

@@ -168,24 +168,24 @@ pub enum WatchStart {
 
 impl Load {
     /// The load of a seed.
-    pub fn draw(seed: u64) -> Self {
+    pub fn sample(seed: u64) -> Self {
         let stream = &mut Stream::new(seed, Purpose::Load, 0);
-        let mut groups = vec![Group::draw_mixed(stream)];
+        let mut groups = vec![Group::sample_mixed(stream)];
         let keys = groups[0].keys;
         if stream.chance(800_000) {
-            groups.push(Group::draw_watch(stream, keys));
+            groups.push(Group::sample_watch(stream, keys));
         }
         if stream.chance(400_000) {
-            groups.push(Group::draw(stream, Work::Register, 3));
+            groups.push(Group::sample(stream, Work::Register, 3));
         }
         for work in [Work::Lease, Work::Lock, Work::Election] {
             if stream.chance(150_000) {
-                let work = work(SessionWork::draw(stream));
-                groups.push(Group::draw(stream, work, 3));
+                let work = work(SessionWork::sample(stream));
+                groups.push(Group::sample(stream, work, 3));
             }
         }
         // Now and then much of one thing.
-        let plain = [
+        let single_kinds = [
             Work::Put,
             Work::Get { is_local: false },
             Work::Get { is_local: true },
@@ -199,8 +199,8 @@ impl Load {
             Work::Backup,
         ];
         if stream.chance(400_000) {
-            let work = stream.pick(&plain).clone();
-            let group = Group::draw(stream, work, 3);
+            let work = stream.pick(&single_kinds).clone();
+            let group = Group::sample(stream, work, 3);
             groups.push(Group { keys, ..group });
         }
         if Stream::new(seed, Purpose::Load, 1).chance(120_000) {
@@ -214,12 +214,12 @@ impl Load {
         }
         let other = &mut Stream::new(seed, Purpose::Load, 2);
         if other.chance(250_000) {
-            let group = Group::draw(other, Work::ReadTxn, 3);
+            let group = Group::sample(other, Work::ReadTxn, 3);
             groups.push(Group { keys, ..group });
         }
         let other = &mut Stream::new(seed, Purpose::Load, 4);
         if other.chance(200_000) {
-            let group = Group::draw(other, Work::Selection, 3);
+            let group = Group::sample(other, Work::Selection, 3);
             groups.push(Group { keys, ..group });
         }
         if other.chance(BULK_PPM) {
@@ -238,15 +238,15 @@ impl Load {
 
     /// Sets the pace so that all clients together do about this many operations a second.
     pub fn set_rate(&mut self, per_second: u64) {
-        let acting = |group: &&mut Group| !matches!(group.work, Work::Watch(_));
+        let sends_requests = |group: &&mut Group| !matches!(group.work, Work::Watch(_));
         // Operations in a thousand seconds.
-        let now = self.groups.iter_mut().filter(acting).map(|group| {
+        let current_rate = self.groups.iter_mut().filter(sends_requests).map(|group| {
             let think_ns = group.think_ns.max(1);
             1000 * SECOND * group.clients / think_ns
         });
-        let now = now.sum::<u64>();
-        for group in self.groups.iter_mut().filter(acting) {
-            group.think_ns = group.think_ns * now / (1000 * per_second.max(1));
+        let current_rate = current_rate.sum::<u64>();
+        for group in self.groups.iter_mut().filter(sends_requests) {
+            group.think_ns = group.think_ns * current_rate / (1000 * per_second.max(1));
         }
     }
 
@@ -278,7 +278,7 @@ impl Group {
         self
     }
 
-    fn draw(stream: &mut Stream, work: Work, clients_max: u64) -> Self {
+    fn sample(stream: &mut Stream, work: Work, clients_max: u64) -> Self {
         Self {
             work,
             clients: stream.between(1, clients_max),
@@ -295,13 +295,13 @@ impl Group {
         }
     }
 
-    fn draw_mixed(stream: &mut Stream) -> Self {
+    fn sample_mixed(stream: &mut Stream) -> Self {
         let work = Work::Mixed {
             compaction_ppm: *stream.pick(&[0, 5_000, 50_000]),
             lease_ppm: *stream.pick(&[0, 50_000, 300_000]),
             lease_ttl_max: stream.between(1, 3),
         };
-        let group = Self::draw(stream, work, 6);
+        let group = Self::sample(stream, work, 6);
         Self {
             keys: stream.between(1, 12),
             target: Target::Any,
@@ -309,13 +309,13 @@ impl Group {
         }
     }
 
-    fn draw_watch(stream: &mut Stream, keys: u64) -> Self {
+    fn sample_watch(stream: &mut Stream, keys: u64) -> Self {
         let work = Work::Watch(WatchWork {
             start: None,
             watches_max: stream.between(1, 3),
             restless_ppm: *stream.pick(&[0, 20_000, 100_000]),
         });
-        let group = Self::draw(stream, work, 4);
+        let group = Self::sample(stream, work, 4);
         Self {
             keys,
             think_ns: *stream.pick(&[1, 100, 2000]) * MILLISECOND,
@@ -326,13 +326,13 @@ impl Group {
 
 impl SessionWork {
     /// Short leases that are held for a while and mostly given back.
-    pub const USUAL: Self = Self {
+    pub const DEFAULT: Self = Self {
         ttl_max: 4,
         hold_ns: 500 * MILLISECOND,
         silent_ppm: 200_000,
     };
 
-    fn draw(stream: &mut Stream) -> Self {
+    fn sample(stream: &mut Stream) -> Self {
         Self {
             ttl_max: stream.between(1, 3),
             hold_ns: *stream.pick(&[1, 300, 2000]) * MILLISECOND,
@@ -343,7 +343,7 @@ impl SessionWork {
 
 impl WatchWork {
     /// One watch from anywhere on each stream.
-    pub const USUAL: Self = Self {
+    pub const DEFAULT: Self = Self {
         start: None,
         watches_max: 1,
         restless_ppm: 0,
@@ -352,7 +352,7 @@ impl WatchWork {
 
 impl WatchStart {
     /// One of them.
-    pub fn draw(stream: &mut Stream) -> Self {
+    pub fn sample(stream: &mut Stream) -> Self {
         let future = Self::Future {
             ahead_min: 1,
             ahead_max: 60,
@@ -387,7 +387,7 @@ impl Work {
 
     /// The kinds that there have always been. [`Work::kinds`] has the others, too.
     pub fn all() -> [(&'static str, Self); 18] {
-        let session = SessionWork::USUAL;
+        let session = SessionWork::DEFAULT;
         let mixed = Self::Mixed {
             compaction_ppm: 5_000,
             lease_ppm: 50_000,
@@ -407,7 +407,7 @@ impl Work {
             ("lease", Self::Lease(session)),
             ("lock", Self::Lock(session)),
             ("election", Self::Election(session)),
-            ("watch", Self::Watch(WatchWork::USUAL)),
+            ("watch", Self::Watch(WatchWork::DEFAULT)),
             ("compaction", Self::Compaction { behind_max: 10 }),
             ("checkpoint", Self::Checkpoint),
             ("backup", Self::Backup),
@@ -451,7 +451,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_kind_of_work_has_a_name_that_finds_it() {
+    fn work_names_round_trip() {
         for (name, work) in Work::kinds() {
             assert_eq!(Work::named(name), Some(work.clone()));
             assert_eq!(Work::named(work.name()), Some(work));
@@ -461,9 +461,9 @@ mod tests {
     }
 
     #[test]
-    fn every_kind_of_work_is_drawn() {
+    fn random_workloads_cover_every_kind_of_work() {
         let mut names: Vec<_> = (0..2000)
-            .flat_map(|seed| Load::draw(seed).groups)
+            .flat_map(|seed| Load::sample(seed).groups)
             .map(|group| {
                 assert!(group.clients > 0 && group.keys > 0 && group.keys <= KEYS_MAX);
                 group.work.name()
@@ -475,7 +475,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rate_is_that_of_the_whole_group() {
+    fn rate_applies_to_all_clients_together() {
         let group = Group {
             clients: 4,
             ..Group::of(Work::Put)

@@ -3,15 +3,15 @@
 
 mod arguments;
 mod batch;
+mod case_source;
+mod check_history;
 mod cli;
 mod counters;
 mod determinism;
 mod explain;
 mod json;
-mod judge;
 mod output;
 mod report;
-mod subject;
 mod tables;
 
 /// A run allocates for every message and entry; this takes a tenth off it.

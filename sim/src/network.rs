@@ -22,6 +22,7 @@ use prost::Message as _;
 use quorate_core::types::MemberId;
 use quorate_proto::raftpb::{Message, MessageType};
 
+pub use crate::compat::network::*;
 use crate::random::{Purpose, Stream};
 
 /// What would wait longer for bandwidth finds the lane full, and no message needs more for itself: a narrow link must not
@@ -49,7 +50,7 @@ pub struct NetworkOptions {
 
 /// Something that is wrong with a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ill {
+pub enum LinkFault {
     /// Nothing passes.
     Cut,
     /// Every message takes so many times as long.
@@ -83,7 +84,7 @@ pub struct Delivery {
 
 /// The way from one member to another.
 #[derive(Clone, Copy, Debug)]
-pub struct Way {
+pub struct LinkStatus {
     /// Whether nothing passes.
     pub is_cut: bool,
     /// The usual delay.
@@ -143,18 +144,18 @@ pub struct Network {
 struct Link {
     stream: Stream,
     /// What is wrong with it, by fault.
-    ills: Vec<(usize, Ill)>,
+    faults: Vec<(usize, LinkFault)>,
     /// What the ills come to.
     is_cut: bool,
-    slowness: u64,
+    delay_factor: u64,
     loss_ppm: u32,
     bandwidth: u64,
     /// When the last message of each lane arrives.
-    last_ns: [u64; 2],
+    last_arrival_ns: [u64; 2],
     /// Messages under way in each lane.
-    under_way: [u32; 2],
+    in_flight: [u32; 2],
     /// When everything that was sent is on the wire.
-    free_ns: u64,
+    busy_until_ns: u64,
     /// Messages sent.
     sent: u64,
     /// Counts connections.
@@ -180,14 +181,14 @@ impl Network {
     }
 
     /// From now on it is a good network: nothing is lost, repeated, overtaken or refused.
-    pub fn calm(&mut self) {
+    pub fn make_reliable(&mut self) {
         self.options.loss_ppm = 0;
         self.options.repeat_ppm = 0;
         self.options.overtake_ppm = 0;
         self.options.bandwidth = 0;
         self.options.queue_max = u32::MAX;
         for link in self.links.values_mut() {
-            link.assess(&self.options);
+            link.apply_faults(&self.options);
         }
     }
 
@@ -199,7 +200,7 @@ impl Network {
         link.sent += 1;
         let is_proposal = message.r#type == MessageType::MsgProp as i32;
         let lane = u8::from(message.r#type == MessageType::MsgApp as i32);
-        let room = &mut link.under_way[usize::from(lane)];
+        let in_flight = &mut link.in_flight[usize::from(lane)];
         if link.stream.chance(options.loss_ppm) {
             counts.lost += 1;
             return Sent::default();
@@ -212,24 +213,24 @@ impl Network {
             counts.cut += 1;
             return Sent::default();
         }
-        let waits_ns = match link.bandwidth {
+        let wait_ns = match link.bandwidth {
             0 => 0,
-            _ => link.free_ns.saturating_sub(now_ns),
+            _ => link.busy_until_ns.saturating_sub(now_ns),
         };
-        if *room >= options.queue_max || waits_ns > WAIT_NS_MAX {
+        if *in_flight >= options.queue_max || wait_ns > WAIT_NS_MAX {
             counts.refused += 1;
             return Sent {
                 is_refused: true,
                 ..Sent::default()
             };
         }
-        *room += 1;
+        *in_flight += 1;
         let bytes = Bytes::from(message.encode_to_vec());
-        let leaves_ns = link.leaves_ns(now_ns, bytes.len() as u64, counts);
-        counts.slowed += u64::from(link.slowness > 1);
-        let delay_ns = options.delay_ns * link.slowness;
-        let mut at_ns = leaves_ns + link.stream.with_tail(delay_ns);
-        let last_ns = &mut link.last_ns[usize::from(lane)];
+        let transmit_end_ns = link.transmit_end_ns(now_ns, bytes.len() as u64, counts);
+        counts.slowed += u64::from(link.delay_factor > 1);
+        let delay_ns = options.delay_ns * link.delay_factor;
+        let mut at_ns = transmit_end_ns + link.stream.with_tail(delay_ns);
+        let last_ns = &mut link.last_arrival_ns[usize::from(lane)];
         let overtakes = at_ns <= *last_ns && link.stream.chance(options.overtake_ppm);
         if !overtakes {
             at_ns = at_ns.max(*last_ns + 1);
@@ -279,7 +280,7 @@ impl Network {
             return None;
         }
         if let Some(lane) = delivery.lane {
-            link.under_way[usize::from(lane)] -= 1;
+            link.in_flight[usize::from(lane)] -= 1;
         }
         if link.is_cut {
             counts.cut += 1;
@@ -289,11 +290,11 @@ impl Network {
     }
 
     /// A fault makes the way from one member to another ill, in this direction only.
-    pub fn afflict(&mut self, fault: usize, from: MemberId, to: MemberId, ill: Ill) {
+    pub fn add_fault(&mut self, fault: usize, from: MemberId, to: MemberId, link_fault: LinkFault) {
         let options = self.options;
         let (link, _) = self.link(from, to);
-        link.ills.push((fault, ill));
-        link.assess(&options);
+        link.faults.push((fault, link_fault));
+        link.apply_faults(&options);
     }
 
     /// The connections between two members break: what is under way on them is lost. Returns how much that was.
@@ -301,22 +302,22 @@ impl Network {
         let mut lost = 0;
         for (from, to) in [(one, other), (other, one)] {
             let (link, _) = self.link(from, to);
-            lost += u64::from(link.under_way.iter().sum::<u32>());
+            lost += u64::from(link.in_flight.iter().sum::<u32>());
             link.connection += 1;
-            link.under_way = [0; 2];
-            link.last_ns = [0; 2];
+            link.in_flight = [0; 2];
+            link.last_arrival_ns = [0; 2];
             link.held.clear();
         }
         lost
     }
 
     /// How it stands with the way from one member to another, for what goes beside the lanes.
-    pub fn way(&mut self, from: MemberId, to: MemberId) -> Way {
+    pub fn link_status(&mut self, from: MemberId, to: MemberId) -> LinkStatus {
         let options = self.options;
         let (link, _) = self.link(from, to);
-        Way {
+        LinkStatus {
             is_cut: link.is_cut,
-            delay_ns: options.delay_ns * link.slowness,
+            delay_ns: options.delay_ns * link.delay_factor,
             loss_ppm: options.loss_ppm.max(link.loss_ppm),
         }
     }
@@ -333,20 +334,24 @@ impl Network {
 
     /// A fault ends; returns what was held back, to be delivered from now on.
     pub fn end_fault(&mut self, now_ns: u64, fault: usize) -> Vec<Delivery> {
-        self.mend(now_ns, |(by, _)| *by != fault)
+        self.retain_faults(now_ns, |(by, _)| *by != fault)
     }
 
     /// All faults end.
     pub fn heal(&mut self, now_ns: u64) -> Vec<Delivery> {
-        self.mend(now_ns, |_| false)
+        self.retain_faults(now_ns, |_| false)
     }
 
-    fn mend(&mut self, now_ns: u64, stays: impl Fn(&(usize, Ill)) -> bool) -> Vec<Delivery> {
+    fn retain_faults(
+        &mut self,
+        now_ns: u64,
+        keep: impl Fn(&(usize, LinkFault)) -> bool,
+    ) -> Vec<Delivery> {
         let options = self.options;
         let mut deliveries = Vec::new();
         for link in self.links.values_mut() {
-            link.ills.retain(&stays);
-            link.assess(&options);
+            link.faults.retain(&keep);
+            link.apply_faults(&options);
             if link.is_cut {
                 continue;
             }
@@ -362,14 +367,14 @@ impl Network {
         let (seed, bandwidth) = (self.seed, self.options.bandwidth);
         let link = self.links.entry((from, to)).or_insert_with(|| Link {
             stream: Stream::new(seed, Purpose::Network, from.0.rotate_left(32) ^ to.0),
-            ills: Vec::new(),
+            faults: Vec::new(),
             is_cut: false,
-            slowness: 1,
+            delay_factor: 1,
             loss_ppm: 0,
             bandwidth,
-            last_ns: [0; 2],
-            under_way: [0; 2],
-            free_ns: 0,
+            last_arrival_ns: [0; 2],
+            in_flight: [0; 2],
+            busy_until_ns: 0,
             sent: 0,
             connection: 0,
             held: Vec::new(),
@@ -380,31 +385,31 @@ impl Network {
 
 impl Link {
     /// Sums up what is wrong with it.
-    fn assess(&mut self, options: &NetworkOptions) {
+    fn apply_faults(&mut self, options: &NetworkOptions) {
         self.is_cut = false;
-        self.slowness = 1;
+        self.delay_factor = 1;
         self.loss_ppm = 0;
         self.bandwidth = options.bandwidth;
-        for (_, ill) in &self.ills {
-            match *ill {
-                Ill::Cut => self.is_cut = true,
-                Ill::Slow(times) => self.slowness = self.slowness.max(times),
-                Ill::Lossy(ppm) => self.loss_ppm = self.loss_ppm.max(ppm),
-                Ill::Narrow(bytes) if self.bandwidth == 0 => self.bandwidth = bytes,
-                Ill::Narrow(bytes) => self.bandwidth = self.bandwidth.min(bytes),
+        for (_, link_fault) in &self.faults {
+            match *link_fault {
+                LinkFault::Cut => self.is_cut = true,
+                LinkFault::Slow(factor) => self.delay_factor = self.delay_factor.max(factor),
+                LinkFault::Lossy(ppm) => self.loss_ppm = self.loss_ppm.max(ppm),
+                LinkFault::Narrow(bytes) if self.bandwidth == 0 => self.bandwidth = bytes,
+                LinkFault::Narrow(bytes) => self.bandwidth = self.bandwidth.min(bytes),
             }
         }
     }
 
     /// When the last byte of a message of this length is on the wire.
-    fn leaves_ns(&mut self, now_ns: u64, length: u64, counts: &mut NetworkCounts) -> u64 {
+    fn transmit_end_ns(&mut self, now_ns: u64, length: u64, counts: &mut NetworkCounts) -> u64 {
         if self.bandwidth == 0 {
             return now_ns;
         }
-        counts.queued += u64::from(self.free_ns > now_ns);
-        let takes_ns = (length * 1_000_000_000 / self.bandwidth).min(WAIT_NS_MAX);
-        self.free_ns = self.free_ns.max(now_ns) + takes_ns;
-        self.free_ns
+        counts.queued += u64::from(self.busy_until_ns > now_ns);
+        let duration_ns = (length * 1_000_000_000 / self.bandwidth).min(WAIT_NS_MAX);
+        self.busy_until_ns = self.busy_until_ns.max(now_ns) + duration_ns;
+        self.busy_until_ns
     }
 }
 
@@ -412,7 +417,7 @@ impl Link {
 mod tests {
     use super::*;
 
-    const GOOD: NetworkOptions = NetworkOptions {
+    const RELIABLE: NetworkOptions = NetworkOptions {
         delay_ns: 1_000_000,
         loss_ppm: 0,
         repeat_ppm: 0,
@@ -453,16 +458,16 @@ mod tests {
     }
 
     #[test]
-    fn a_lane_keeps_its_order() {
-        let (arrivals, _) = exchange(GOOD, MessageType::MsgApp);
+    fn lane_delivers_in_order() {
+        let (arrivals, _) = exchange(RELIABLE, MessageType::MsgApp);
         assert_eq!(indexes(&arrivals), (0..200).collect::<Vec<_>>());
     }
 
     #[test]
-    fn messages_overtake_only_where_that_is_allowed() {
+    fn messages_are_reordered_when_enabled() {
         let options = NetworkOptions {
             overtake_ppm: 500_000,
-            ..GOOD
+            ..RELIABLE
         };
         let (arrivals, counts) = exchange(options, MessageType::MsgApp);
         assert!(!indexes(&arrivals).is_sorted());
@@ -470,11 +475,11 @@ mod tests {
     }
 
     #[test]
-    fn messages_are_lost_and_repeated_at_about_the_given_rate() {
+    fn loss_and_duplication_match_the_configured_rates() {
         let options = NetworkOptions {
             loss_ppm: 300_000,
             repeat_ppm: 300_000,
-            ..GOOD
+            ..RELIABLE
         };
         let (arrivals, counts) = exchange(options, MessageType::MsgHeartbeat);
         assert!((30..90).contains(&counts.lost), "{counts:?}");
@@ -486,22 +491,22 @@ mod tests {
     }
 
     #[test]
-    fn a_proposal_is_never_repeated() {
+    fn proposals_are_never_duplicated() {
         let options = NetworkOptions {
             repeat_ppm: 1_000_000,
-            ..GOOD
+            ..RELIABLE
         };
         let (arrivals, _) = exchange(options, MessageType::MsgProp);
         assert_eq!(arrivals.len(), 200);
     }
 
     #[test]
-    fn a_cut_is_one_way_and_catches_what_is_under_way() {
-        let mut network = Network::new(1, GOOD);
+    fn cut_is_one_way_and_drops_messages_in_flight() {
+        let mut network = Network::new(1, RELIABLE);
         let ping = message(MessageType::MsgHeartbeat, 0);
-        let under_way = network.send(0, A, B, &ping).first.unwrap();
-        network.afflict(0, A, B, Ill::Cut);
-        assert_eq!(network.arrive(under_way), None);
+        let in_flight = network.send(0, A, B, &ping).first.unwrap();
+        network.add_fault(0, A, B, LinkFault::Cut);
+        assert_eq!(network.arrive(in_flight), None);
         assert_eq!(network.send(0, A, B, &ping).first, None);
         assert!(network.send(0, B, A, &ping).first.is_some());
         assert_eq!(network.heal(5), []);
@@ -510,9 +515,15 @@ mod tests {
     }
 
     #[test]
-    fn what_a_cut_holds_back_arrives_after_the_heal() {
-        let mut network = Network::new(1, NetworkOptions { hold: true, ..GOOD });
-        network.afflict(0, A, B, Ill::Cut);
+    fn held_messages_arrive_after_healing() {
+        let mut network = Network::new(
+            1,
+            NetworkOptions {
+                hold: true,
+                ..RELIABLE
+            },
+        );
+        network.add_fault(0, A, B, LinkFault::Cut);
         let ping = message(MessageType::MsgHeartbeat, 3);
         assert_eq!(network.send(0, A, B, &ping).first, None);
         let held = network.heal(1_000_000_000).pop().unwrap();
@@ -521,10 +532,10 @@ mod tests {
     }
 
     #[test]
-    fn overlapping_cuts_end_one_by_one() {
-        let mut network = Network::new(1, GOOD);
-        network.afflict(1, A, B, Ill::Cut);
-        network.afflict(2, A, B, Ill::Cut);
+    fn overlapping_cuts_end_independently() {
+        let mut network = Network::new(1, RELIABLE);
+        network.add_fault(1, A, B, LinkFault::Cut);
+        network.add_fault(2, A, B, LinkFault::Cut);
         network.end_fault(0, 1);
         assert!(network.is_cut(A, B));
         network.end_fault(0, 2);
@@ -532,10 +543,10 @@ mod tests {
     }
 
     #[test]
-    fn a_full_lane_refuses_until_something_has_arrived() {
+    fn full_lane_rejects_until_a_message_arrives() {
         let options = NetworkOptions {
             queue_max: 2,
-            ..GOOD
+            ..RELIABLE
         };
         let mut network = Network::new(1, options);
         let ping = message(MessageType::MsgHeartbeat, 0);
@@ -552,9 +563,9 @@ mod tests {
     }
 
     #[test]
-    fn a_narrow_link_spreads_what_it_carries() {
-        let mut network = Network::new(1, GOOD);
-        network.afflict(0, A, B, Ill::Narrow(100));
+    fn bandwidth_limit_delays_messages() {
+        let mut network = Network::new(1, RELIABLE);
+        network.add_fault(0, A, B, LinkFault::Narrow(100));
         let ping = message(MessageType::MsgHeartbeat, 7);
         let length = ping.encoded_len() as u64;
         let last = (0..10).map(|_| network.send(0, A, B, &ping).first.unwrap().at_ns);
@@ -563,18 +574,18 @@ mod tests {
     }
 
     #[test]
-    fn a_message_that_is_long_for_its_link_is_not_late_for_minutes() {
-        let mut network = Network::new(1, GOOD);
-        network.afflict(0, A, B, Ill::Narrow(1));
+    fn transmission_time_is_capped() {
+        let mut network = Network::new(1, RELIABLE);
+        network.add_fault(0, A, B, LinkFault::Narrow(1));
         let ping = message(MessageType::MsgHeartbeat, 7);
         let at_ns = network.send(0, A, B, &ping).first.unwrap().at_ns;
         assert!((WAIT_NS_MAX..2 * WAIT_NS_MAX).contains(&at_ns));
     }
 
     #[test]
-    fn a_narrow_link_refuses_what_would_wait_for_long() {
-        let mut network = Network::new(1, GOOD);
-        network.afflict(0, A, B, Ill::Narrow(100));
+    fn bandwidth_limit_rejects_messages_that_would_wait_too_long() {
+        let mut network = Network::new(1, RELIABLE);
+        network.add_fault(0, A, B, LinkFault::Narrow(100));
         let ping = message(MessageType::MsgHeartbeat, 7);
         let sent: Vec<_> = (0..100).map(|_| network.send(0, A, B, &ping)).collect();
         assert!(sent[0].first.is_some());
@@ -587,8 +598,8 @@ mod tests {
     }
 
     #[test]
-    fn a_reset_loses_what_is_under_way_and_nothing_else() {
-        let mut network = Network::new(1, GOOD);
+    fn reset_drops_only_messages_in_flight() {
+        let mut network = Network::new(1, RELIABLE);
         let ping = message(MessageType::MsgHeartbeat, 1);
         let lost = network.send(0, A, B, &ping).first.unwrap();
         assert_eq!(network.reset(B, A), 1);

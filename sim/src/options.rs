@@ -8,23 +8,23 @@ use std::time::Duration;
 use quorate_core::boundary::APPEND_BYTES_MAX;
 use quorate_core::policy::Policies;
 
-use crate::decisions::Chance;
+use crate::decisions::RandomSources;
 use crate::load::Load;
 use crate::network::NetworkOptions;
-use crate::plan::{ALTERED, Alteration, Fault, Kind, Shape, Swarm, Target, Trigger, Way};
+use crate::plan::{ALTERED, Alteration, Direction, Fault, Kind, Shape, Swarm, Target, Trigger};
 use crate::random::{Purpose, Stream};
 
 const MILLISECOND: u64 = 1_000_000;
 const SECOND: u64 = 1000 * MILLISECOND;
 
 /// Runs with wall clocks that forget the time, in a million.
-const FORGETFUL_PPM: u32 = 100_000;
+const CLOCK_RESET_PPM: u32 = 100_000;
 
 /// Runs in which a leader is cut off, in a million.
-const DEPOSED_PPM: u32 = 150_000;
+const LEADER_ISOLATION_PPM: u32 = 150_000;
 
 /// Runs in which a member's data are altered, in a million.
-const ALTERED_PPM: u32 = 120_000;
+const CORRUPTION_PPM: u32 = 120_000;
 
 /// Runs with a quota that is soon reached, in a million.
 const QUOTA_PPM: u32 = 140_000;
@@ -38,7 +38,7 @@ pub struct Case {
     /// The seed.
     pub seed: u64,
     /// What is left to chance, of all that the seed decides during the run.
-    pub chance: Chance,
+    pub chance: RandomSources,
     /// What leaders do by themselves; nothing unless a scenario says so.
     pub policies: Policies,
     /// Everything else.
@@ -152,7 +152,7 @@ impl Case {
     pub fn new(seed: u64, options: Options) -> Self {
         Self {
             seed,
-            chance: Chance::ALL,
+            chance: RandomSources::ALL,
             policies: Policies::default(),
             options,
         }
@@ -161,19 +161,19 @@ impl Case {
 
 impl Options {
     /// The options of a seed, with faults.
-    pub fn draw(seed: u64) -> Self {
-        let mut options = Self::draw_calm(seed);
+    pub fn sample(seed: u64) -> Self {
+        let mut options = Self::sample_without_faults(seed);
         options.plan_swarm(seed);
-        options.plan_deposition(seed);
-        options.plan_alteration(seed);
-        options.draw_quota(seed);
+        options.plan_leader_isolation(seed);
+        options.plan_corruption(seed);
+        options.sample_quota(seed);
         options
     }
 
     /// The options of a seed for a cluster as people run it: three members with etcd's timers and twenty operations a
     /// second, with faults. What the simulator's speed is measured with.
-    pub fn draw_standard(seed: u64) -> Self {
-        let mut options = Self::draw_calm(seed);
+    pub fn sample_standard(seed: u64) -> Self {
+        let mut options = Self::sample_without_faults(seed);
         options.members = 3;
         options.tick = Duration::from_millis(100);
         options.election_ticks = 10;
@@ -187,7 +187,7 @@ impl Options {
     }
 
     /// The options of a seed, without faults.
-    pub fn draw_calm(seed: u64) -> Self {
+    pub fn sample_without_faults(seed: u64) -> Self {
         let stream = &mut Stream::new(seed, Purpose::Options, 0);
         let members = *stream.pick(&[1, 3, 3, 3, 3, 3, 5, 5]);
         let tick_ms = *stream.pick(&[10, 20, 50, 100, 100]);
@@ -203,17 +203,17 @@ impl Options {
             safety_ns: (*stream.pick(&[2, 3, 4, 6, 12]) * SECOND)
                 .clamp(6 * election_ns, 40 * election_ns),
             final_power_loss: stream.chance(300_000),
-            load: Load::draw(seed),
-            storage: StorageOptions::draw(seed, stream),
-            disk: DiskOptions::draw(stream, tick_ms * MILLISECOND),
-            network: draw_network(stream, tick_ms * MILLISECOND),
+            load: Load::sample(seed),
+            storage: StorageOptions::sample(seed, stream),
+            disk: DiskOptions::sample(stream, tick_ms * MILLISECOND),
+            network: sample_network(stream, tick_ms * MILLISECOND),
             clocks: ClockOptions {
                 rate_ppm: *stream.pick(&[0, 200, 50_000]),
-                forget: Stream::new(seed, Purpose::Clock, u64::MAX).chance(FORGETFUL_PPM),
+                forget: Stream::new(seed, Purpose::Clock, u64::MAX).chance(CLOCK_RESET_PPM),
             },
             restart_ns: *stream.pick(&[50 * MILLISECOND, 500 * MILLISECOND, 2 * election_ns]),
             quota_room_bytes: None,
-            comparisons: ComparisonOptions::draw(seed),
+            comparisons: ComparisonOptions::sample(seed),
             core_first: stream.chance(400_000),
             crash_point: None,
             plan: Vec::new(),
@@ -226,15 +226,15 @@ impl Options {
         if stream.chance(80_000) {
             return; // Some runs go well.
         }
-        let swarm = Swarm::draw(stream, self.election().as_nanos() as u64);
+        let swarm = Swarm::sample(stream, self.election().as_nanos() as u64);
         self.plan
             .extend(swarm.plan(stream, self.members, self.safety_ns));
     }
 
     /// In some runs a leader is cut off for so long that the others elect another one, while clients go on asking it.
-    fn plan_deposition(&mut self, seed: u64) {
+    fn plan_leader_isolation(&mut self, seed: u64) {
         let stream = &mut Stream::new(seed, Purpose::Plan, 1);
-        if self.members < 3 || !stream.chance(DEPOSED_PPM) {
+        if self.members < 3 || !stream.chance(LEADER_ISOLATION_PPM) {
             return;
         }
         let from_ns = stream.between(self.safety_ns / 4, self.safety_ns * 3 / 4);
@@ -243,7 +243,7 @@ impl Options {
             name: "deposition".to_owned(),
             kind: Kind::Partition(
                 Shape::Isolate,
-                *stream.pick(&[Way::Both, Way::Both, Way::Out]),
+                *stream.pick(&[Direction::Both, Direction::Both, Direction::Out]),
             ),
             target: Target::Leader,
             from: Trigger::At(from_ns),
@@ -252,7 +252,7 @@ impl Options {
     }
 
     /// In some runs databases are full after a while.
-    fn draw_quota(&mut self, seed: u64) {
+    fn sample_quota(&mut self, seed: u64) {
         let stream = &mut Stream::new(seed, Purpose::Operator, 0);
         if !stream.chance(QUOTA_PPM) {
             return;
@@ -265,9 +265,9 @@ impl Options {
     }
 
     /// In some runs the data of a member are altered, and an operator looks for it.
-    fn plan_alteration(&mut self, seed: u64) {
+    fn plan_corruption(&mut self, seed: u64) {
         let stream = &mut Stream::new(seed, Purpose::Compare, 2);
-        if self.members < 3 || !stream.chance(ALTERED_PPM) {
+        if self.members < 3 || !stream.chance(CORRUPTION_PPM) {
             return;
         }
         let from_ns = stream.between(self.safety_ns / 3, self.safety_ns * 9 / 10);
@@ -284,9 +284,9 @@ impl Options {
         self.storage.checkpoint_bytes_min = *stream.pick(&[500, 2_000]);
         let interval = Duration::from_millis(*stream.pick(&[300, 2000]));
         // No alarm tells of a member that does not start.
-        let look = stream.below(4);
-        self.comparisons.at_start = look == 3;
-        match look {
+        let detection = stream.below(4);
+        self.comparisons.at_start = detection == 3;
+        match detection {
             0 | 1 => self.comparisons.everything = interval,
             2 => self.comparisons.compactions = Some(interval),
             _ => {}
@@ -294,7 +294,7 @@ impl Options {
     }
 
     /// Whether nothing goes wrong while clients act, and leadership at most is handed over.
-    pub(crate) fn goes_well(&self) -> bool {
+    pub(crate) fn is_fault_free(&self) -> bool {
         let NetworkOptions {
             loss_ppm,
             hold,
@@ -302,12 +302,12 @@ impl Options {
             queue_max,
             ..
         } = self.network;
-        let is_handed_over = |fault: &Fault| matches!(fault.kind, Kind::Transfer);
+        let is_transfer = |fault: &Fault| matches!(fault.kind, Kind::Transfer);
         (loss_ppm, hold, bandwidth, queue_max) == (0, false, 0, u32::MAX)
             && self.disk.stall_ppm == 0
             && self.quota_room_bytes.is_none()
             && self.crash_point.is_none()
-            && self.plan.iter().all(is_handed_over)
+            && self.plan.iter().all(is_transfer)
     }
 
     /// The election timeout.
@@ -317,7 +317,7 @@ impl Options {
 }
 
 impl StorageOptions {
-    fn draw(seed: u64, stream: &mut Stream) -> Self {
+    fn sample(seed: u64, stream: &mut Stream) -> Self {
         let appends = &mut Stream::new(seed, Purpose::Options, 1);
         Self {
             // Entries that travel one by one are acknowledged one by one.
@@ -339,20 +339,25 @@ impl ComparisonOptions {
         compactions: None,
     };
 
-    fn draw(seed: u64) -> Self {
+    fn sample(seed: u64) -> Self {
         let stream = &mut Stream::new(seed, Purpose::Compare, 0);
-        let often = Duration::from_millis(300);
-        let now_and_then = Duration::from_secs(2);
+        let short_interval = Duration::from_millis(300);
+        let long_interval = Duration::from_secs(2);
         Self {
             at_start: stream.chance(250_000),
-            everything: *stream.pick(&[Duration::ZERO, Duration::ZERO, now_and_then, often]),
-            compactions: *stream.pick(&[None, None, Some(now_and_then), Some(often)]),
+            everything: *stream.pick(&[
+                Duration::ZERO,
+                Duration::ZERO,
+                long_interval,
+                short_interval,
+            ]),
+            compactions: *stream.pick(&[None, None, Some(long_interval), Some(short_interval)]),
         }
     }
 }
 
 impl DiskOptions {
-    fn draw(stream: &mut Stream, tick_ns: u64) -> Self {
+    fn sample(stream: &mut Stream, tick_ns: u64) -> Self {
         Self {
             write_ns: *stream.pick(&[2_000, 100_000]),
             sync_ns: *stream.pick(&[50_000, MILLISECOND, tick_ns / 2]),
@@ -362,7 +367,7 @@ impl DiskOptions {
     }
 }
 
-fn draw_network(stream: &mut Stream, tick_ns: u64) -> NetworkOptions {
+fn sample_network(stream: &mut Stream, tick_ns: u64) -> NetworkOptions {
     NetworkOptions {
         delay_ns: *stream.pick(&[50_000, MILLISECOND, tick_ns / 4]),
         loss_ppm: *stream.pick(&[0, 0, 1_000, 20_000, 150_000]),
@@ -379,14 +384,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn options_depend_on_the_seed_alone_and_vary() {
+    fn options_are_deterministic_and_differ_between_seeds() {
         let texts: Vec<_> = (0..50)
-            .map(|seed| format!("{:?}", Options::draw(seed)))
+            .map(|seed| format!("{:?}", Options::sample(seed)))
             .collect();
-        let again: Vec<_> = (0..50)
-            .map(|seed| format!("{:?}", Options::draw(seed)))
+        let repeated: Vec<_> = (0..50)
+            .map(|seed| format!("{:?}", Options::sample(seed)))
             .collect();
-        assert_eq!(texts, again);
+        assert_eq!(texts, repeated);
         for (position, text) in texts.iter().enumerate() {
             assert!(!texts[..position].contains(text));
         }

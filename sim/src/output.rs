@@ -3,7 +3,7 @@
 use std::io::Write as _;
 
 /// A line on stdout, unless it is closed.
-pub(crate) fn say(line: impl std::fmt::Display) {
+pub(crate) fn emit(line: impl std::fmt::Display) {
     let _ = writeln!(std::io::stdout(), "{line}");
 }
 

@@ -441,7 +441,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_point_is_named_twice() {
+    fn point_names_are_unique() {
         for (position, point) in POINTS.iter().enumerate() {
             assert!(
                 POINTS[..position]

@@ -4,10 +4,10 @@
 //! different run. So there is no generator that all share: each use has its own [`Stream`], named by its
 //! [`Purpose`] and, where it applies, by a node or client.
 
-pub use crate::draws::{Purpose, mix};
+pub use crate::prng::{Purpose, mix};
 
 use crate::decisions;
-use crate::draws::{draw, key};
+use crate::prng::{sample, stream_key};
 
 /// One stream of draws.
 #[derive(Clone, Debug)]
@@ -15,42 +15,42 @@ pub struct Stream {
     key: u64,
     counter: u64,
     /// Its number in the record of the run; 0 if there is none.
-    number: u32,
+    recorder_id: u32,
     /// Whether nothing is left to chance here.
-    is_plain: bool,
+    is_fixed: bool,
 }
 
 /// What every draw of a plain stream is: a number from the middle, no chance that is less than even, no long tail.
-const PLAIN: u64 = 1 << 63;
+const FIXED_VALUE: u64 = 1 << 63;
 
 impl Stream {
     /// The stream of `purpose` for `node` (0 where there is none) in the run of `seed`.
     pub fn new(seed: u64, purpose: Purpose, node: u64) -> Self {
         Self {
-            key: key(seed, purpose as u64, node),
+            key: stream_key(seed, purpose as u64, node),
             counter: 0,
-            number: decisions::on_stream(purpose as u64, node),
-            is_plain: !decisions::present_chance().has(purpose),
+            recorder_id: decisions::on_stream(purpose as u64, node),
+            is_fixed: !decisions::current_random_sources().has(purpose),
         }
     }
 
     /// The next 64 bits.
-    pub fn draw(&mut self) -> u64 {
+    pub fn next_u64(&mut self) -> u64 {
         self.counter += 1;
-        let value = match self.is_plain {
-            true => PLAIN,
-            false => draw(self.key, self.counter),
+        let value = match self.is_fixed {
+            true => FIXED_VALUE,
+            false => sample(self.key, self.counter),
         };
-        if self.number == 0 {
+        if self.recorder_id == 0 {
             return value;
         }
-        decisions::on_draw(self.number, self.counter, value)
+        decisions::on_sample(self.recorder_id, self.counter, value)
     }
 
     /// A number below `limit`, which is not 0.
     pub fn below(&mut self, limit: u64) -> u64 {
         assert!(limit > 0, "a draw needs something to choose from");
-        ((u128::from(self.draw()) * u128::from(limit)) >> 64) as u64
+        ((u128::from(self.next_u64()) * u128::from(limit)) >> 64) as u64
     }
 
     /// A number from `first` to `last`, both included.
@@ -71,7 +71,7 @@ impl Stream {
 
     /// About `mean`, at most 16 times as much: most draws are small, some are long.
     pub fn with_tail(&mut self, mean: u64) -> u64 {
-        let doublings = self.draw().trailing_ones().min(4);
+        let doublings = self.next_u64().trailing_ones().min(4);
         let scale = mean.max(2) << doublings;
         self.between(scale / 4, scale / 2)
     }
@@ -82,15 +82,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_draw_in_one_stream_shifts_no_other() {
+    fn streams_are_independent() {
         let mut before = Stream::new(7, Purpose::Network, 1);
         let mut other = Stream::new(7, Purpose::Faults, 1);
-        let expected: Vec<_> = (0..4).map(|_| before.draw()).collect();
+        let expected: Vec<_> = (0..4).map(|_| before.next_u64()).collect();
         let mut after = Stream::new(7, Purpose::Network, 1);
         let interleaved: Vec<_> = (0..4)
             .map(|_| {
-                other.draw();
-                after.draw()
+                other.next_u64();
+                after.next_u64()
             })
             .collect();
         assert_eq!(expected, interleaved);
@@ -98,20 +98,20 @@ mod tests {
 
     #[test]
     fn streams_differ_by_seed_purpose_and_node() {
-        let first = |seed, purpose, node| Stream::new(seed, purpose, node).draw();
+        let first = |seed, purpose, node| Stream::new(seed, purpose, node).next_u64();
         let all = [
             first(1, Purpose::Disk, 0),
             first(2, Purpose::Disk, 0),
             first(1, Purpose::Client, 0),
             first(1, Purpose::Disk, 1),
         ];
-        for (position, one) in all.iter().enumerate() {
-            assert!(all[..position].iter().all(|earlier| earlier != one));
+        for (position, value) in all.iter().enumerate() {
+            assert!(all[..position].iter().all(|earlier| earlier != value));
         }
     }
 
     #[test]
-    fn draws_stay_in_their_range_and_reach_its_ends() {
+    fn samples_stay_in_range_and_reach_both_bounds() {
         let mut stream = Stream::new(1, Purpose::Options, 0);
         let mut seen = [false; 5];
         for _ in 0..200 {

@@ -7,17 +7,17 @@ use std::time::Duration;
 
 use quorate_sim::cause::fault_label;
 use quorate_sim::check::{Facts, PROPERTIES};
-use quorate_sim::plan::{ALTERED, KINDS, LOST_QUORUM, is_drill};
+use quorate_sim::plan::{ALTERED, KINDS, LOST_QUORUM, is_recovery_test};
 use quorate_sim::run::SeedReport;
-use quorate_sim::scenario::Gathered;
+use quorate_sim::scenario::ObservedCoverage;
 
-use crate::arguments::SEEDS_OF_SCENARIO;
-use crate::batch::{Batch, Ran};
-use crate::output::{count, list, number, say};
-use crate::subject::Subject;
+use crate::arguments::SCENARIO_SEEDS;
+use crate::batch::{Batch, FinishedRun};
+use crate::case_source::CaseSource;
+use crate::output::{count, emit, list, number};
 
 /// From so many random seeds on, a property without a single fact and a fault that was never injected are failures.
-const SEEDS_FOR_FACTS: u64 = 200;
+const COVERAGE_SEEDS_MIN: u64 = 200;
 
 /// The sum over all runs of a batch.
 pub(crate) struct Report<'a> {
@@ -34,7 +34,7 @@ pub(crate) struct Summary {
     pub(crate) simulated_ns: u64,
     pub(crate) wall: Duration,
     /// For how long its runs had a core.
-    pub(crate) busy: Duration,
+    pub(crate) cpu_time: Duration,
     pub(crate) facts: Facts,
     pub(crate) counts: BTreeMap<&'static str, u64>,
     /// The seeds that failed.
@@ -47,16 +47,16 @@ pub(crate) struct Summary {
 
 impl Summary {
     /// Whether everything held, and was looked at as far as so many seeds can do it.
-    pub(crate) fn is_good(&self) -> bool {
+    pub(crate) fn passed(&self) -> bool {
         self.failures.is_empty() && (self.unmet.is_empty() || self.has_few_seeds)
     }
 
-    fn add(&mut self, report: SeedReport, wall: Duration, busy: Option<Duration>) {
+    fn add(&mut self, report: SeedReport, wall: Duration, cpu_time: Option<Duration>) {
         self.seeds += 1;
         self.events += report.events;
         self.simulated_ns += report.simulated_ns;
         self.wall += wall;
-        self.busy += busy.unwrap_or_default();
+        self.cpu_time += cpu_time.unwrap_or_default();
         self.facts.add(&report.facts);
         for (kind, count) in report.counts {
             *self.counts.entry(kind).or_default() += count;
@@ -66,11 +66,11 @@ impl Summary {
         }
     }
 
-    fn include(&mut self, other: &Self) {
+    fn merge(&mut self, other: &Self) {
         self.seeds += other.seeds;
         self.events += other.events;
         self.simulated_ns += other.simulated_ns;
-        self.busy += other.busy;
+        self.cpu_time += other.cpu_time;
         self.facts.add(&other.facts);
         for (kind, count) in &other.counts {
             *self.counts.entry(kind).or_default() += count;
@@ -84,7 +84,7 @@ impl Summary {
         kinds.map(move |kind| (*kind, count(kind)))
     }
 
-    pub(crate) fn facts_total(&self) -> u64 {
+    pub(crate) fn checks_total(&self) -> u64 {
         self.facts.iter().map(|(_, count)| count).sum()
     }
 
@@ -96,26 +96,26 @@ impl Summary {
     fn describe_faults(&self) -> String {
         let mut kinds: Vec<_> = self.faults().filter(|(_, count)| *count > 0).collect();
         kinds.sort_by_key(|(_, count)| Reverse(*count));
-        let most = kinds.iter().take(3).map(|(kind, _)| fault_label(kind));
-        let most = most.collect::<Vec<_>>().join(", ");
+        let top = kinds.iter().take(3).map(|(kind, _)| fault_label(kind));
+        let top = top.collect::<Vec<_>>().join(", ");
         let total = number(self.faults_total());
         match kinds.len() {
             0 => "none".to_owned(),
-            1..=3 => format!("{total} ({most})"),
-            kinds => format!("{total} ({kinds} kinds; most often {most})"),
+            1..=3 => format!("{total} ({top})"),
+            kinds => format!("{total} ({kinds} kinds; most often {top})"),
         }
     }
 
     /// What was expected of random runs and is not so.
-    fn unmet_at_random(&self) -> Vec<String> {
-        if self.seeds < SEEDS_FOR_FACTS {
+    fn random_coverage_gaps(&self) -> Vec<String> {
+        if self.seeds < COVERAGE_SEEDS_MIN {
             return Vec::new();
         }
         let empty = self.facts.iter();
-        let empty = empty.filter(|(name, count)| *count == 0 && !is_drill(name));
+        let empty = empty.filter(|(name, count)| *count == 0 && !is_recovery_test(name));
         let empty = empty.map(|(name, _)| format!("property {name} was never checked"));
         let absent = self.faults();
-        let absent = absent.filter(|(kind, count)| *count == 0 && !is_drill(kind));
+        let absent = absent.filter(|(kind, count)| *count == 0 && !is_recovery_test(kind));
         let absent = absent.map(|(kind, _)| format!("fault {kind} was never injected"));
         empty.chain(absent).collect()
     }
@@ -130,26 +130,26 @@ impl<'a> Report<'a> {
         };
         Self {
             batch,
-            summaries: batch.subjects.iter().map(summary).collect(),
+            summaries: batch.sources.iter().map(summary).collect(),
         }
     }
 
     /// Adds a run.
-    pub(crate) fn add(&mut self, ran: Ran) {
-        let seeds = self.batch.seeds_of(ran.subject);
+    pub(crate) fn add(&mut self, finished: FinishedRun) {
+        let seeds = self.batch.seeds_of(finished.source);
         let seeds = seeds.end - seeds.start;
-        let summary = &mut self.summaries[ran.subject];
-        summary.add(ran.report, ran.wall, ran.busy);
+        let summary = &mut self.summaries[finished.source];
+        summary.add(finished.report, finished.wall, finished.cpu_time);
         if summary.seeds < seeds {
             return;
         }
         // Only all seeds together can be asked for what they should have come to.
-        summary.unmet = match &self.batch.subjects[ran.subject] {
-            Subject::Drawn => summary.unmet_at_random(),
-            Subject::Scenario(scenario) if summary.failures.is_empty() => {
-                let expected_of = SEEDS_OF_SCENARIO.end - SEEDS_OF_SCENARIO.start;
-                summary.has_few_seeds = seeds < expected_of;
-                scenario.expectations.unmet(&Gathered {
+        summary.unmet = match &self.batch.sources[finished.source] {
+            CaseSource::Random => summary.random_coverage_gaps(),
+            CaseSource::Scenario(scenario) if summary.failures.is_empty() => {
+                let seeds_min = SCENARIO_SEEDS.end - SCENARIO_SEEDS.start;
+                summary.has_few_seeds = seeds < seeds_min;
+                scenario.expectations.unmet(&ObservedCoverage {
                     facts: &summary.facts,
                     counts: &summary.counts,
                 })
@@ -159,14 +159,14 @@ impl<'a> Report<'a> {
     }
 
     /// Whether everything held, and was looked at.
-    pub(crate) fn is_good(&self) -> bool {
-        self.summaries.iter().all(Summary::is_good)
+    pub(crate) fn passed(&self) -> bool {
+        self.summaries.iter().all(Summary::passed)
     }
 
     /// Each subject with its sum.
-    pub(crate) fn each_summary(&self, mut take: impl FnMut(&Subject, &Summary)) {
-        for (subject, summary) in self.batch.subjects.iter().zip(&self.summaries) {
-            take(subject, summary);
+    pub(crate) fn each_summary(&self, mut visit: impl FnMut(&CaseSource, &Summary)) {
+        for (source, summary) in self.batch.sources.iter().zip(&self.summaries) {
+            visit(source, summary);
         }
     }
 
@@ -174,7 +174,7 @@ impl<'a> Report<'a> {
         let mut total = Summary::default();
         self.summaries
             .iter()
-            .for_each(|summary| total.include(summary));
+            .for_each(|summary| total.merge(summary));
         total
     }
 
@@ -199,18 +199,18 @@ impl<'a> Report<'a> {
     pub(crate) fn print_summary(&self, elapsed: Duration, skipped: &[(String, String)]) {
         let total = self.total();
         let seeds = count(total.seeds, "seed");
-        match self.is_good() {
-            true => say(format_args!("PASSED: {seeds}, no property violated")),
-            false => say(format_args!(
+        match self.passed() {
+            true => emit(format_args!("PASSED: {seeds}, no property violated")),
+            false => emit(format_args!(
                 "FAILED: no property violated in {seeds}, but these required cases were never tested:"
             )),
         }
         self.print_gaps(false);
-        let row = |label: &str, text: String| say(format_args!("  {label:<16} {text}"));
+        let row = |label: &str, text: String| emit(format_args!("  {label:<16} {text}"));
         let events = |name: &str, noun: &str| {
             count(total.counts.get(name).copied().unwrap_or_default(), noun)
         };
-        row("Ran:", self.describe_subjects());
+        row("Ran:", self.describe_sources());
         let simulated = total.simulated_ns as f64 / 1e9;
         let time = number(simulated.round() as u64);
         let all_events = count(total.events, "event");
@@ -229,14 +229,16 @@ impl<'a> Report<'a> {
         ];
         row("Cluster events:", recovery.join(", "));
         let checked = total.facts.iter().filter(|(_, count)| *count > 0).count();
-        let (checks, all) = (number(total.facts_total()), PROPERTIES.len());
+        let (checks, all) = (number(total.checks_total()), PROPERTIES.len());
         row(
             "Checks:",
             format!("{checks} ({checked} of {all} properties were exercised)"),
         );
         let seconds = elapsed.as_secs_f64();
-        let speed = match total.busy.as_secs_f64() {
-            busy if busy > 0.0 => format!(", {:.0} simulated s per CPU second", simulated / busy),
+        let speed = match total.cpu_time.as_secs_f64() {
+            cpu_time if cpu_time > 0.0 => {
+                format!(", {:.0} simulated s per CPU second", simulated / cpu_time)
+            }
             _ => String::new(),
         };
         let rate = total.seeds as f64 / seconds;
@@ -245,7 +247,7 @@ impl<'a> Report<'a> {
             format!("{seconds:.1} s ({rate:.1} seeds/s{speed})"),
         );
         #[cfg(feature = "museum")]
-        if let Some(bug) = quorate_core::museum::present() {
+        if let Some(bug) = quorate_core::museum::active_bug() {
             let id = bug.id;
             let text = format!(
                 "{id} was not caught; `quorate-sim museum {id}` runs a longer, targeted search"
@@ -259,30 +261,33 @@ impl<'a> Report<'a> {
                 format!("{} (cannot be simulated)", list(&names, 3)),
             );
         }
-        if let Some(left) = self.not_started() {
+        if let Some(remaining) = self.not_started() {
             let text = "the time limit was reached; coverage of unfinished ranges was not checked";
-            row("Not started:", format!("{}: {text}", count(left, "seed")));
+            row(
+                "Not started:",
+                format!("{}: {text}", count(remaining, "seed")),
+            );
         }
         let lenient = self.summaries.iter().filter(|it| it.has_few_seeds);
         let gaps: usize = lenient.map(|it| it.unmet.len()).sum();
         if gaps > 0 {
-            let (gaps, usual) = (count(gaps as u64, "required case"), SEEDS_OF_SCENARIO.end);
-            let text = format!("{gaps} (a failure only with {usual} or more seeds per scenario)");
+            let (gaps, default) = (count(gaps as u64, "required case"), SCENARIO_SEEDS.end);
+            let text = format!("{gaps} (a failure only with {default} or more seeds per scenario)");
             row("Not covered:", text);
         }
     }
 
     /// Prints the verdict of a batch in which a property was violated.
     pub(crate) fn print_failed(&self, elapsed: Duration) {
-        let left = self
+        let remaining = self
             .not_started()
-            .map(|left| format!("; {} not run", number(left)));
-        say(format_args!(
+            .map(|remaining| format!("; {} not run", number(remaining)));
+        emit(format_args!(
             "FAILED: {} of {} (simulated in {:.1} s){}",
             number(self.failed() as u64),
             count(self.total().seeds, "seed"),
             elapsed.as_secs_f64(),
-            left.unwrap_or_default(),
+            remaining.unwrap_or_default(),
         ));
         self.print_gaps(false);
     }
@@ -290,37 +295,37 @@ impl<'a> Report<'a> {
     /// Prints the required cases that no seed reached: those that are tolerated because there
     /// were few seeds, or those that fail the batch.
     pub(crate) fn print_gaps(&self, tolerated: bool) {
-        for (place, summary) in self.summaries.iter().enumerate() {
+        for (index, summary) in self.summaries.iter().enumerate() {
             if summary.has_few_seeds != tolerated {
                 continue;
             }
-            let name = self.batch.subjects[place].name();
-            let Range { start, end } = self.batch.seeds_of(place);
+            let name = self.batch.sources[index].name();
+            let Range { start, end } = self.batch.seeds_of(index);
             for gap in &summary.unmet {
-                say(format_args!("  {name}, seeds {start}..{end}: {gap}"));
+                emit(format_args!("  {name}, seeds {start}..{end}: {gap}"));
             }
         }
     }
 
     /// The command that reruns the first subject that missed a required case, if one did.
     pub(crate) fn rerun_command(&self) -> Option<String> {
-        let place = self.summaries.iter().position(|it| !it.is_good())?;
-        let Range { start, end } = self.batch.seeds_of(place);
-        Some(self.batch.subjects[place].command(&format!("run --seeds {start}..{end}")))
+        let index = self.summaries.iter().position(|it| !it.passed())?;
+        let Range { start, end } = self.batch.seeds_of(index);
+        Some(self.batch.sources[index].command(&format!("run --seeds {start}..{end}")))
     }
 
     fn not_started(&self) -> Option<u64> {
-        Some(self.batch.len() as u64 - self.total().seeds).filter(|left| *left > 0)
+        Some(self.batch.len() as u64 - self.total().seeds).filter(|remaining| *remaining > 0)
     }
 
-    fn describe_subjects(&self) -> String {
-        let seeds = |place| match self.batch.seeds_of(place) {
+    fn describe_sources(&self) -> String {
+        let seeds = |index| match self.batch.seeds_of(index) {
             Range { start, end } if end - start == 1 => format!("seed {start}"),
             Range { start, end } => format!("seeds {start}..{end}"),
         };
-        match self.batch.subjects {
-            [Subject::Drawn] => format!("random clusters, workloads and faults, {}", seeds(0)),
-            [Subject::Standard] => format!("the standard configuration, {}", seeds(0)),
+        match self.batch.sources {
+            [CaseSource::Random] => format!("random clusters, workloads and faults, {}", seeds(0)),
+            [CaseSource::Standard] => format!("the standard configuration, {}", seeds(0)),
             [one] => format!("scenario {}, {}", one.name(), seeds(0)),
             all => count(all.len() as u64, "scenario"),
         }
@@ -334,20 +339,20 @@ mod tests {
     use super::*;
 
     /// Runs in which nothing happened.
-    fn uneventful(seeds: u64) -> bool {
+    fn passes_without_coverage(seeds: u64) -> bool {
         let text = "# Nothing happens.\nformat = 1\nname = \"dull\"\n[[load]]\nkind = \"put\"\nclients = 1\nrate = 1\n[expect]\nsometimes = [\"leader.changed\"]\n";
         let scenario = Scenario::parse("dull.toml", text).expect("a scenario");
         let batch = Batch {
-            subjects: &[Subject::Scenario(Box::new(scenario))],
+            sources: &[CaseSource::Scenario(Box::new(scenario))],
             seeds: 0..seeds,
-            prefers_own_seeds: false,
+            uses_pinned_seeds: false,
             jobs: 1,
             time_limit: None,
-            stops_at_failure: false,
+            fail_fast: false,
         };
         let mut report = Report::new(&batch);
         for seed in 0..seeds {
-            let ran = SeedReport {
+            let finished = SeedReport {
                 seed,
                 hash: None,
                 events: 0,
@@ -356,23 +361,23 @@ mod tests {
                 counts: BTreeMap::new(),
                 failure: None,
             };
-            report.add(Ran {
-                subject: 0,
-                report: ran,
+            report.add(FinishedRun {
+                source: 0,
+                report: finished,
                 wall: Duration::ZERO,
-                busy: None,
+                cpu_time: None,
             });
         }
         let mut unmet = 0;
         report.each_summary(|_, summary| unmet += summary.unmet.len());
         assert_eq!(unmet, 1, "it is told in any case");
-        report.is_good()
+        report.passed()
     }
 
     #[test]
-    fn what_a_scenario_expects_is_asked_of_as_many_seeds_as_it_usually_has() {
-        assert!(uneventful(1));
-        assert!(uneventful(19));
-        assert!(!uneventful(20));
+    fn coverage_is_enforced_only_from_the_default_seed_count() {
+        assert!(passes_without_coverage(1));
+        assert!(passes_without_coverage(19));
+        assert!(!passes_without_coverage(20));
     }
 }

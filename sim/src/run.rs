@@ -7,9 +7,9 @@ use std::fmt;
 use std::panic::{self, AssertUnwindSafe};
 use std::sync::Once;
 
+use crate::budget;
 use crate::check::{Facts, Property, Violation};
 use crate::decisions;
-use crate::effort;
 use crate::options::{Case, Options};
 use crate::record;
 use crate::scenario::Scenario;
@@ -17,7 +17,7 @@ use crate::trace::TraceHash;
 use crate::world::World;
 
 /// So many words of a message tell in which way a property was broken.
-const WAY_WORDS: usize = 5;
+const SIGNATURE_WORDS: usize = 5;
 /// What a panic counts as, in the place of a property.
 pub const PANICKED: &str = "panic";
 /// Likewise, an assertion of a user's test.
@@ -25,11 +25,11 @@ pub const ASSERTED: &str = "assertion";
 
 thread_local! {
     /// What a panic on this thread said, while one is waited for.
-    static PANIC: RefCell<Option<Said>> = const { RefCell::new(None) };
+    static PANIC: RefCell<Option<PanicCapture>> = const { RefCell::new(None) };
 }
 
 #[derive(Default)]
-struct Said {
+struct PanicCapture {
     text: String,
     /// Whether other hooks are left out.
     is_quiet: bool,
@@ -38,7 +38,7 @@ struct Said {
 /// A panic that was caught.
 pub(crate) struct Panic {
     /// What it said, after a line with its place.
-    pub(crate) said: String,
+    pub(crate) message: String,
     /// What it carried.
     pub(crate) payload: Box<dyn Any + Send>,
 }
@@ -88,7 +88,7 @@ impl Failure {
 
     /// The way in which the property was broken: what was said, without the members and numbers that it names. Two
     /// failures with the same property and way are taken for the same.
-    pub fn way(&self) -> String {
+    pub fn signature(&self) -> String {
         if [PANICKED, ASSERTED].contains(&&*self.checker) {
             // `panicked at core/src/node/mod.rs:1:2: what was said`
             let mut words = self.message.split_whitespace();
@@ -99,12 +99,12 @@ impl Failure {
         }
         // What is quoted is told in brackets of some kind.
         let mut depth = 0_usize;
-        let mut plain = String::new();
-        for letter in self.message.chars() {
-            match letter {
+        let mut unbracketed = String::new();
+        for character in self.message.chars() {
+            match character {
                 '{' | '[' | '(' => depth += 1,
                 '}' | ']' | ')' => depth = depth.saturating_sub(1),
-                _ if depth == 0 => plain.push(letter),
+                _ if depth == 0 => unbracketed.push(character),
                 _ => {}
             }
         }
@@ -115,13 +115,16 @@ impl Failure {
                     .bytes()
                     .all(|byte| byte.is_ascii_lowercase() || byte == b'-')
         };
-        let words = plain.split_whitespace().filter(is_word).take(WAY_WORDS);
+        let words = unbracketed
+            .split_whitespace()
+            .filter(is_word)
+            .take(SIGNATURE_WORDS);
         words.collect::<Vec<_>>().join(" ")
     }
 
     /// Whether the other one is the same property broken in the same way.
-    pub fn is_like(&self, other: &Self) -> bool {
-        self.checker == other.checker && self.way() == other.way()
+    pub fn is_equivalent(&self, other: &Self) -> bool {
+        self.checker == other.checker && self.signature() == other.signature()
     }
 }
 
@@ -135,43 +138,43 @@ impl fmt::Display for Failure {
 pub fn catch_panics() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
-        let others = panic::take_hook();
+        let previous_hook = panic::take_hook();
         panic::set_hook(Box::new(move |information| {
-            let is_quiet = PANIC.with_borrow_mut(|said| {
-                said.as_mut().is_some_and(|said| {
-                    said.text = information.to_string();
-                    said.is_quiet
+            let is_quiet = PANIC.with_borrow_mut(|capture| {
+                capture.as_mut().is_some_and(|capture| {
+                    capture.text = information.to_string();
+                    capture.is_quiet
                 })
             });
             if !is_quiet {
-                others(information);
+                previous_hook(information);
             }
         }));
     });
 }
 
 /// Does something that may panic. A quiet panic is not printed, if [`catch_panics`] was called.
-pub(crate) fn caught<T>(is_quiet: bool, run: impl FnOnce() -> T) -> Result<T, Panic> {
-    listen(is_quiet);
+pub(crate) fn with_panic_capture<T>(is_quiet: bool, run: impl FnOnce() -> T) -> Result<T, Panic> {
+    start_panic_capture(is_quiet);
     let result = panic::catch_unwind(AssertUnwindSafe(run));
-    let said = heard();
-    result.map_err(|payload| Panic { said, payload })
+    let message = take_panic_message();
+    result.map_err(|payload| Panic { message, payload })
 }
 
 /// From now on, what a panic on this thread says is kept.
-pub(crate) fn listen(is_quiet: bool) {
+pub(crate) fn start_panic_capture(is_quiet: bool) {
     let text = String::new();
-    PANIC.set(Some(Said { text, is_quiet }));
+    PANIC.set(Some(PanicCapture { text, is_quiet }));
 }
 
 /// What was said since then.
-pub(crate) fn heard() -> String {
+pub(crate) fn take_panic_message() -> String {
     PANIC.take().unwrap_or_default().text
 }
 
 /// Runs a seed with the options that it draws.
 pub fn run_seed(seed: u64, verbose: bool) -> SeedReport {
-    run_options(seed, Options::draw(seed), verbose)
+    run_options(seed, Options::sample(seed), verbose)
 }
 
 /// Runs a seed of a scenario.
@@ -197,13 +200,13 @@ pub fn run_at_most(case: Case, verbose: bool, events_max: u64) -> SeedReport {
         let world = world.insert(World::new(seed, options, verbose).with_policies(policies));
         world.run_until(events_max)
     };
-    let failure = decisions::with_chance(chance, || failure_of(run));
+    let failure = decisions::with_random_sources(chance, || failure_of(run));
     let has_panicked = failure.as_ref().is_some_and(|it| it.checker == PANICKED);
     if let Some(failure) = &failure {
         record::add(|record| record.fail(&failure.checker, &failure.message));
     }
     let outcome = world.map(|world| world.finish(None));
-    effort::on_run(outcome.as_ref().map_or(0, |outcome| outcome.events));
+    budget::on_run(outcome.as_ref().map_or(0, |outcome| outcome.events));
     let hash = outcome.as_ref().map(|outcome| outcome.hash);
     SeedReport {
         seed,
@@ -220,18 +223,18 @@ pub fn run_at_most(case: Case, verbose: bool, events_max: u64) -> SeedReport {
 
 /// Does something that may break a property, or panic.
 pub(crate) fn failure_of(run: impl FnOnce() -> Option<Violation>) -> Option<Failure> {
-    let (checker, message) = match caught(true, run) {
+    let (checker, message) = match with_panic_capture(true, run) {
         Ok(violation) => violation.map(|it| (it.property, it.detail))?,
-        Err(panic) => (PANICKED, panic.said.replace('\n', " ")),
+        Err(panic) => (PANICKED, panic.message.replace('\n', " ")),
     };
     Some(Failure {
         checker: checker.to_owned(),
-        message: shortened(&message),
+        message: truncate_message(&message),
     })
 }
 
 /// A failure's text, not longer than a screen.
-fn shortened(text: &str) -> String {
+fn truncate_message(text: &str) -> String {
     const CHARACTERS_MAX: usize = 1500;
     match text.char_indices().nth(CHARACTERS_MAX) {
         Some((end, _)) => format!("{} ...", &text[..end]),

@@ -5,7 +5,7 @@ use quorate_sim::points;
 use quorate_sim::scenario::Scenario;
 
 use crate::counters::label;
-use crate::output::say;
+use crate::output::emit;
 use crate::report::{Report, Summary};
 
 /// The width at which lists wrap.
@@ -14,7 +14,7 @@ const WIDTH: usize = 118;
 /// Prints the counts of each subject, and one row per scenario.
 pub(crate) fn print(report: &Report<'_>) {
     let mut has_scenarios = false;
-    report.each_summary(|subject, summary| match subject.scenario() {
+    report.each_summary(|source, summary| match source.scenario() {
         Some(scenario) => {
             has_scenarios = true;
             print_scenario(scenario, summary);
@@ -27,30 +27,30 @@ pub(crate) fn print(report: &Report<'_>) {
 }
 
 fn print_random(summary: &Summary) {
-    say("\nFaults injected:");
+    emit("\nFaults injected:");
     for (kind, count) in summary.faults() {
         match label(kind) {
-            same if same == kind.replace('-', " ") => say(format_args!("  {count:>12}  {kind}")),
-            label => say(format_args!("  {count:>12}  {kind} ({label})")),
+            same if same == kind.replace('-', " ") => emit(format_args!("  {count:>12}  {kind}")),
+            label => emit(format_args!("  {count:>12}  {kind} ({label})")),
         }
     }
-    say("\nEvents counted:");
+    emit("\nEvents counted:");
     let is_fault = |name: &str| summary.faults().any(|(kind, _)| kind == name);
     let others = summary.counts.iter().filter(|(name, _)| !is_fault(name));
     let mut rows: Vec<_> = others.map(|(name, count)| (label(name), count)).collect();
     rows.sort_by_key(|(label, _)| label.to_lowercase());
     for (label, count) in rows {
-        say(format_args!("  {count:>12}  {label}"));
+        emit(format_args!("  {count:>12}  {label}"));
     }
-    say("\nChecks per property:");
+    emit("\nChecks per property:");
     for (id, count) in summary.facts.iter() {
         let description = Property::find(id).map_or("", |it| it.description());
-        say(format_args!("  {count:>12}  {id}: {description}"));
+        emit(format_args!("  {count:>12}  {id}: {description}"));
     }
 }
 
 fn print_scenario(scenario: &Scenario, summary: &Summary) {
-    say(format_args!("\nScenario {}:", scenario.name));
+    emit(format_args!("\nScenario {}:", scenario.name));
     let is_expected = |kind: &str| scenario.expectations.faults.contains(&kind);
     let faults = summary.faults();
     print_list(
@@ -62,41 +62,41 @@ fn print_scenario(scenario: &Scenario, summary: &Summary) {
         summary.facts.iter().filter(|(_, count)| *count > 0),
     );
     let reached = points::reached(&summary.counts);
-    let wanted = &scenario.expectations.sometimes;
+    let expected = &scenario.expectations.sometimes;
     print_list(
         "coverage",
-        reached.filter(|(name, _)| wanted.contains(name)),
+        reached.filter(|(name, _)| expected.contains(name)),
     );
 }
 
 fn print_scenario_table(report: &Report<'_>) {
-    say(format_args!(
+    emit(format_args!(
         "\n{:<36} {:>6} {:>10} {:>11} {:>8} {:>10} {:>10}  result",
         "scenario", "seeds", "events", "sim seconds", "faults", "checks", "coverage"
     ));
-    report.each_summary(|subject, summary| {
-        let Some(scenario) = subject.scenario() else {
+    report.each_summary(|source, summary| {
+        let Some(scenario) = source.scenario() else {
             return;
         };
-        let wanted = &scenario.expectations.sometimes;
+        let expected = &scenario.expectations.sometimes;
         let reached = points::reached(&summary.counts);
-        let reached = reached.filter(|(name, count)| *count > 0 && wanted.contains(name));
+        let reached = reached.filter(|(name, count)| *count > 0 && expected.contains(name));
         let result = match (summary.failures.len(), summary.unmet.len()) {
             (0, _) if summary.seeds == 0 => "not run".to_owned(),
             (0, 0) => "passed".to_owned(),
-            (0, unmet) if summary.is_good() => format!("passed, {unmet} not covered"),
+            (0, unmet) if summary.passed() => format!("passed, {unmet} not covered"),
             (0, unmet) => format!("{unmet} NOT COVERED"),
             (failed, _) => format!("{failed} FAILED"),
         };
-        say(format_args!(
+        emit(format_args!(
             "{:<36} {:>6} {:>10} {:>11.0} {:>8} {:>10} {:>10}  {result}",
             scenario.name,
             summary.seeds,
             summary.events,
             summary.simulated_ns as f64 / 1e9,
             summary.faults_total(),
-            summary.facts_total(),
-            format!("{} of {}", reached.count(), wanted.len()),
+            summary.checks_total(),
+            format!("{} of {}", reached.count(), expected.len()),
         ));
     });
 }
@@ -108,7 +108,7 @@ fn print_list<'n>(title: &str, items: impl Iterator<Item = (&'n str, u64)>) {
     for (position, (name, count)) in items.enumerate() {
         let item = format!("{name} {count}");
         if line.len() + 2 + item.len() > WIDTH {
-            say(format_args!("{line},"));
+            emit(format_args!("{line},"));
             line = " ".repeat(indent);
         } else if position > 0 {
             line.push(',');
@@ -117,6 +117,6 @@ fn print_list<'n>(title: &str, items: impl Iterator<Item = (&'n str, u64)>) {
         line.push_str(&item);
     }
     if line.len() > indent {
-        say(line);
+        emit(line);
     }
 }

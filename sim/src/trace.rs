@@ -18,10 +18,10 @@ Trace columns: simulated time, event number, member, event, details.
     seconds   event  at   what                    details";
 
 /// A line of a readable trace: at which member, what, and details.
-pub fn line(who: &str, what: impl fmt::Display, details: impl fmt::Display) -> String {
+pub fn line(member: &str, event: impl fmt::Display, details: impl fmt::Display) -> String {
     // Only then does a width apply.
-    let what = what.to_string();
-    format!("{who:<4} {what:<23} {details}")
+    let event = event.to_string();
+    format!("{member:<4} {event:<23} {details}")
 }
 
 /// The trace of one run.
@@ -53,7 +53,7 @@ impl Trace {
             hash: 0x6a09_e667_f3bc_c908_b2fb_1366_ea95_7d3e,
             events: 0,
             verbose,
-            recorded: record::is_on(),
+            recorded: record::is_enabled(),
         }
     }
 
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn the_hash_sees_order_time_and_content() {
+    fn hash_depends_on_order_time_and_content() {
         let base = hash(&[(1, b"a"), (1, b"b")]);
         assert_eq!(base, hash(&[(1, b"a"), (1, b"b")]));
         assert_ne!(base, hash(&[(1, b"b"), (1, b"a")]));

@@ -36,9 +36,9 @@ pub(crate) enum Unit {
     /// `"64KiB"` or a number of bytes, from the first to the second.
     Bytes(i64, i64),
     /// `0.25`, from 0 to 1; parts of a million.
-    Share,
+    Fraction,
     /// The same, up to 0.2: how far the rate of a clock may be off.
-    Deviation,
+    Drift,
     /// `1.05`, how many times as fast, from 0.5 to 2; parts of a million.
     Rate,
 }
@@ -56,7 +56,7 @@ pub(crate) enum Number {
 
 impl Number {
     /// The smallest that it can be.
-    pub(crate) fn least(&self) -> i64 {
+    pub(crate) fn min(&self) -> i64 {
         match self {
             Self::Fixed(number) => *number,
             Self::Between(first, _) => *first,
@@ -65,7 +65,7 @@ impl Number {
     }
 
     /// The largest that it can be.
-    pub(crate) fn most(&self) -> i64 {
+    pub(crate) fn max(&self) -> i64 {
         match self {
             Self::Fixed(number) => *number,
             Self::Between(_, last) => *last,
@@ -90,47 +90,47 @@ impl Unit {
             Self::Bytes(first, last) => {
                 format!("a size from {first} to {last} bytes such as 4096, \"16KiB\" or \"1MB\"")
             }
-            Self::Share => "a fraction from 0 to 1 such as 0.05".to_owned(),
-            Self::Deviation => "a fraction from 0 to 0.2 such as 0.01".to_owned(),
+            Self::Fraction => "a fraction from 0 to 1 such as 0.05".to_owned(),
+            Self::Drift => "a fraction from 0 to 0.2 such as 0.01".to_owned(),
             Self::Rate => "a rate from 0.5 to 2 such as 1.05".to_owned(),
         }
     }
 
-    pub(crate) fn read_integer(self, text: &str, radix: u32) -> Option<i64> {
+    pub(crate) fn parse_integer(self, text: &str, radix: u32) -> Option<i64> {
         let number = i64::from_str_radix(&text.replace('_', ""), radix).ok()?;
         match self {
             Self::Count(first, last) | Self::Bytes(first, last) => {
                 (first..=last).contains(&number).then_some(number)
             }
-            Self::Share | Self::Deviation | Self::Rate => {
-                self.within(number.checked_mul(1_000_000)?)
+            Self::Fraction | Self::Drift | Self::Rate => {
+                self.validate(number.checked_mul(1_000_000)?)
             }
             _ => None,
         }
     }
 
-    pub(crate) fn read_float(self, text: &str) -> Option<i64> {
+    pub(crate) fn parse_float(self, text: &str) -> Option<i64> {
         let number = text.replace('_', "").parse::<f64>().ok()?;
         match self {
-            Self::Share | Self::Deviation | Self::Rate
+            Self::Fraction | Self::Drift | Self::Rate
                 if number.is_finite() && number.abs() < 1000.0 =>
             {
-                self.within((number * 1e6).round() as i64)
+                self.validate((number * 1e6).round() as i64)
             }
             _ => None,
         }
     }
 
-    pub(crate) fn read_text(self, text: &str) -> Option<i64> {
+    pub(crate) fn parse_text(self, text: &str) -> Option<i64> {
         let units = match self {
             Self::Duration(_) | Self::SignedDuration | Self::Seconds(..) => DURATIONS,
             Self::Bytes(..) => SIZES,
             _ => return None,
         };
-        let digits_end = text.find(|letter: char| letter.is_ascii_alphabetic())?;
+        let digits_end = text.find(|character: char| character.is_ascii_alphabetic())?;
         let (number, unit) = text.split_at(digits_end);
         let (_, scale) = units.iter().find(|(name, _)| *name == unit)?;
-        let is_number = |letter: char| letter.is_ascii_digit() || "-.".contains(letter);
+        let is_number = |character: char| character.is_ascii_digit() || "-.".contains(character);
         if !number.chars().all(is_number) {
             return None;
         }
@@ -138,11 +138,11 @@ impl Unit {
         if value.abs() > DURATION_MAX as f64 {
             return None;
         }
-        self.within(value.round() as i64)
+        self.validate(value.round() as i64)
     }
 
     /// A number as a scenario writes it, so that reading it gives the same one.
-    pub(crate) fn write(self, value: i64) -> String {
+    pub(crate) fn format(self, value: i64) -> String {
         let scaled = |units: &[(&str, i64)]| {
             let whole = units.iter().rev().filter(|(_, scale)| value % scale == 0);
             // Days and hours say less than seconds do, unless there are many.
@@ -151,7 +151,7 @@ impl Unit {
                 .next()
                 .map(|(unit, scale)| format!("\"{}{unit}\"", value / scale))
         };
-        let share = || {
+        let fraction = || {
             let text = format!("{:.6}", value as f64 / 1e6);
             let text = text.trim_end_matches('0');
             text.strip_suffix('.').unwrap_or(text).to_owned()
@@ -163,14 +163,14 @@ impl Unit {
                 .unwrap_or_else(|| format!("\"{}us\"", value as f64 / MICROSECOND as f64)),
             Self::Bytes(..) if value < 10_000 => value.to_string(),
             Self::Bytes(..) => scaled(SIZES).unwrap_or_else(|| value.to_string()),
-            Self::Share | Self::Deviation | Self::Rate => share(),
+            Self::Fraction | Self::Drift | Self::Rate => fraction(),
         }
     }
 
-    fn within(self, value: i64) -> Option<i64> {
+    fn validate(self, value: i64) -> Option<i64> {
         match self {
             Self::Count(..) => None,
-            Self::Duration(least) => (value >= least).then_some(value),
+            Self::Duration(min) => (value >= min).then_some(value),
             Self::SignedDuration => Some(value),
             Self::Seconds(first, last) => {
                 let is_whole = value % SECOND == 0;
@@ -178,8 +178,8 @@ impl Unit {
                 (is_whole && (first..=last).contains(&seconds)).then_some(seconds)
             }
             Self::Bytes(first, last) => (first..=last).contains(&value).then_some(value),
-            Self::Share => (0..=1_000_000).contains(&value).then_some(value),
-            Self::Deviation => (0..=200_000).contains(&value).then_some(value),
+            Self::Fraction => (0..=1_000_000).contains(&value).then_some(value),
+            Self::Drift => (0..=200_000).contains(&value).then_some(value),
             Self::Rate => (500_000..=2_000_000).contains(&value).then_some(value),
         }
     }
@@ -190,23 +190,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_have_a_unit() {
-        let read = |text: &str| Unit::Duration(0).read_text(text);
+    fn durations_require_a_unit() {
+        let read = |text: &str| Unit::Duration(0).parse_text(text);
         assert_eq!(read("250ms"), Some(250 * MILLISECOND));
         assert_eq!(read("1.5s"), Some(1500 * MILLISECOND));
         assert_eq!(read("2m"), Some(120 * SECOND));
         assert_eq!(read("20us"), Some(20 * MICROSECOND));
-        for wrong in ["5", "5 s", "s", "-5s", "5sec", "1e3s", "99d", "", "1s500ms"] {
-            assert_eq!(read(wrong), None, "{wrong}");
+        for invalid in ["5", "5 s", "s", "-5s", "5sec", "1e3s", "99d", "", "1s500ms"] {
+            assert_eq!(read(invalid), None, "{invalid}");
         }
-        assert_eq!(Unit::SignedDuration.read_text("-1h"), Some(-3600 * SECOND));
-        assert_eq!(Unit::Seconds(1, 9).read_text("3s"), Some(3));
-        assert_eq!(Unit::Seconds(1, 9).read_text("3500ms"), None);
-        assert_eq!(Unit::Duration(1).read_text("0s"), None);
+        assert_eq!(Unit::SignedDuration.parse_text("-1h"), Some(-3600 * SECOND));
+        assert_eq!(Unit::Seconds(1, 9).parse_text("3s"), Some(3));
+        assert_eq!(Unit::Seconds(1, 9).parse_text("3500ms"), None);
+        assert_eq!(Unit::Duration(1).parse_text("0s"), None);
     }
 
     #[test]
-    fn what_is_written_is_read_as_the_same() {
+    fn formatted_values_round_trip() {
         let duration = Unit::Duration(0);
         for (value, text) in [
             (1_500 * MILLISECOND, "\"1500ms\""),
@@ -214,38 +214,38 @@ mod tests {
             (1_234_567, "\"1234.567us\""),
             (0, "\"0s\""),
         ] {
-            assert_eq!(duration.write(value), text);
-            assert_eq!(duration.read_text(text.trim_matches('"')), Some(value));
+            assert_eq!(duration.format(value), text);
+            assert_eq!(duration.parse_text(text.trim_matches('"')), Some(value));
         }
-        assert_eq!(Unit::SignedDuration.write(-SECOND), "\"-1s\"");
+        assert_eq!(Unit::SignedDuration.format(-SECOND), "\"-1s\"");
         let size = Unit::Bytes(0, 1 << 40);
         for (value, text) in [
             (1 << 30, "\"1024MiB\""),
             (65_536, "\"64KiB\""),
             (300, "300"),
         ] {
-            assert_eq!(size.write(value), text);
+            assert_eq!(size.format(value), text);
         }
         for (value, text) in [(50_000, "0.05"), (1, "0.000001"), (0, "0")] {
-            assert_eq!(Unit::Share.write(value), text);
+            assert_eq!(Unit::Fraction.format(value), text);
         }
-        assert_eq!(Unit::Rate.write(1_000_000), "1");
+        assert_eq!(Unit::Rate.format(1_000_000), "1");
     }
 
     #[test]
-    fn sizes_shares_and_rates_stay_in_their_bounds() {
+    fn out_of_range_values_are_rejected() {
         let size = Unit::Bytes(10, 1 << 20);
-        assert_eq!(size.read_text("16KiB"), Some(16384));
-        assert_eq!(size.read_text("1MiB"), Some(1 << 20));
-        assert_eq!(size.read_text("2MiB"), None);
-        assert_eq!(size.read_integer("4096", 10), Some(4096));
-        assert_eq!(size.read_integer("9", 10), None);
-        assert_eq!(Unit::Share.read_float("0.25"), Some(250_000));
-        assert_eq!(Unit::Share.read_integer("1", 10), Some(1_000_000));
-        assert_eq!(Unit::Share.read_float("1.01"), None);
-        assert_eq!(Unit::Share.read_float("nan"), None);
-        assert_eq!(Unit::Rate.read_float("1.05"), Some(1_050_000));
-        assert_eq!(Unit::Rate.read_float("0.1"), None);
-        assert_eq!(Unit::Count(1, 5).read_integer("6", 10), None);
+        assert_eq!(size.parse_text("16KiB"), Some(16384));
+        assert_eq!(size.parse_text("1MiB"), Some(1 << 20));
+        assert_eq!(size.parse_text("2MiB"), None);
+        assert_eq!(size.parse_integer("4096", 10), Some(4096));
+        assert_eq!(size.parse_integer("9", 10), None);
+        assert_eq!(Unit::Fraction.parse_float("0.25"), Some(250_000));
+        assert_eq!(Unit::Fraction.parse_integer("1", 10), Some(1_000_000));
+        assert_eq!(Unit::Fraction.parse_float("1.01"), None);
+        assert_eq!(Unit::Fraction.parse_float("nan"), None);
+        assert_eq!(Unit::Rate.parse_float("1.05"), Some(1_050_000));
+        assert_eq!(Unit::Rate.parse_float("0.1"), None);
+        assert_eq!(Unit::Count(1, 5).parse_integer("6", 10), None);
     }
 }

@@ -4,12 +4,12 @@ use quorate_sim::crash_points::{OPERATIONS, SWEEPS};
 use quorate_sim::run::catch_panics;
 
 #[test]
-fn nothing_is_lost_wherever_the_power_goes() {
+fn no_data_is_lost_at_sampled_crash_points() {
     catch_panics();
     for sweep in SWEEPS {
-        let swept = sweep.run(101, 2);
-        assert!(swept.failures.is_empty(), "{swept}");
-        assert!(swept.reached > 1, "{swept}");
-        assert!(swept.operations >= OPERATIONS, "{swept}");
+        let result = sweep.run(101, 2);
+        assert!(result.failures.is_empty(), "{result}");
+        assert!(result.reached > 1, "{result}");
+        assert!(result.operations >= OPERATIONS, "{result}");
     }
 }

@@ -20,7 +20,7 @@ fn cluster(seed: u64) -> Cluster {
 }
 
 #[test]
-fn what_was_acknowledged_survives_the_power_loss_of_all() {
+fn acknowledged_writes_survive_cluster_wide_power_loss() {
     for seed in 0..10 {
         let mut cluster = cluster(seed);
         let client = cluster.client();
@@ -51,7 +51,7 @@ fn what_was_acknowledged_survives_the_power_loss_of_all() {
 }
 
 #[test]
-fn a_member_begins_with_what_a_purge_has_left_of_its_log() {
+fn members_restart_from_a_purged_wal() {
     for seed in 0..3 {
         let mut cluster = cluster(seed);
         for writer in 0..8 {
@@ -79,7 +79,7 @@ fn a_member_begins_with_what_a_purge_has_left_of_its_log() {
 }
 
 #[test]
-fn a_minority_serves_nothing_and_a_majority_everything() {
+fn majority_serves_requests_when_the_leader_is_partitioned() {
     let mut cluster = cluster(1);
     let leader = cluster.leader().expect("there is one");
     cluster.partition(&[leader]);
@@ -108,21 +108,22 @@ fn a_minority_serves_nothing_and_a_majority_everything() {
 }
 
 #[test]
-fn a_watch_tells_everything_once_over_crashes() {
+fn watch_delivers_each_event_once_across_crashes() {
     for seed in 0..10 {
         let mut cluster = cluster(seed);
         let (writer, reader) = (cluster.client(), cluster.client());
-        let heard = Rc::new(RefCell::new(Vec::new()));
-        let told = Rc::clone(&heard);
+        let received = Rc::new(RefCell::new(Vec::new()));
+        let task_received = Rc::clone(&received);
         cluster.spawn(async move {
             let mut watch = reader.watch("k", "l", 1);
             loop {
                 let event = watch.next().await;
-                told.borrow_mut()
+                task_received
+                    .borrow_mut()
                     .push(event.kv.expect("a put").mod_revision);
             }
         });
-        cluster.crash_now_and_then(SECOND);
+        cluster.inject_crashes(SECOND);
         let last = cluster.block_on(async move {
             let mut last = 0;
             for number in 0..60 {
@@ -134,86 +135,90 @@ fn a_watch_tells_everything_once_over_crashes() {
             last
         });
         let end = cluster.now() + 60 * SECOND;
-        let all = cluster.run_until(end, |_| heard.borrow().last() >= Some(&last));
-        assert!(all, "seed {seed}: heard {:?}, last {last}", heard.borrow());
-        let heard = heard.borrow();
+        let all = cluster.run_until(end, |_| received.borrow().last() >= Some(&last));
         assert!(
-            heard.windows(2).all(|pair| pair[1] == pair[0] + 1),
-            "seed {seed}: {heard:?}"
+            all,
+            "seed {seed}: heard {:?}, last {last}",
+            received.borrow()
+        );
+        let received = received.borrow();
+        assert!(
+            received.windows(2).all(|pair| pair[1] == pair[0] + 1),
+            "seed {seed}: {received:?}"
         );
     }
 }
 
 #[test]
-fn a_lease_that_nobody_renews_ends() {
+fn unrenewed_lease_expires() {
     let mut cluster = cluster(3);
     let client = cluster.client();
-    let (there, gone) = cluster.block_on(async move {
+    let (present, absent) = cluster.block_on(async move {
         client.grant(7, 3).await.expect("a healthy cluster");
         client
-            .put_on_lease("k", "v", 7)
+            .put_with_lease("k", "v", 7)
             .await
             .expect("a healthy cluster");
         client.sleep(2 * SECOND).await;
-        let there = client.get("k").await.expect("a healthy cluster");
+        let present = client.get("k").await.expect("a healthy cluster");
         client.sleep(10 * SECOND).await;
-        (there, client.get("k").await.expect("a healthy cluster"))
+        (present, client.get("k").await.expect("a healthy cluster"))
     });
-    assert!(there.is_some() && gone.is_none());
+    assert!(present.is_some() && absent.is_none());
 }
 
 #[test]
-fn a_seed_always_takes_the_same_way() {
-    let way = |seed| {
+fn same_seed_produces_the_same_run() {
+    let results = |seed| {
         let mut cluster = cluster(seed);
-        cluster.crash_now_and_then(SECOND);
+        cluster.inject_crashes(SECOND);
         let client = cluster.client();
         cluster.block_on(async move {
-            let mut way = Vec::new();
+            let mut results = Vec::new();
             for number in 0..40 {
                 let written = client.put("k", number.to_string()).await;
-                way.push((written, client.now()));
+                results.push((written, client.now()));
             }
-            way
+            results
         })
     };
-    assert_eq!(way(5), way(5));
-    assert_ne!(way(5), way(6));
+    assert_eq!(results(5), results(5));
+    assert_ne!(results(5), results(6));
 }
 
 /// Tries a change of the members until it has happened. One of which nothing is known is tried again, and then found
 /// to have happened.
-async fn insist<F>(client: &Client, happened: &[RequestError], change: impl Fn() -> F)
+async fn retry_until_done<F>(client: &Client, already_done: &[RequestError], change: impl Fn() -> F)
 where
     F: Future<Output = Result<(), Error>>,
 {
     loop {
         match change().await {
             Ok(()) => return,
-            Err(Error::Refused(refusal)) if happened.contains(&refusal) => return,
+            Err(Error::Refused(error)) if already_done.contains(&error) => return,
             Err(_) => client.sleep(SECOND / 5).await,
         }
     }
 }
 
 /// Counts up without losing an addition, until it is told to stop.
-async fn count(client: Client, counted: Rc<Cell<(u64, u64)>>, stop: Rc<Cell<bool>>) {
+async fn run_counter(client: Client, totals: Rc<Cell<(u64, u64)>>, stop: Rc<Cell<bool>>) {
     while !stop.get() {
-        let known = client.get("count").await;
-        let Ok(known) = known else { continue };
-        let text = known
+        let current = client.get("count").await;
+        let Ok(current) = current else { continue };
+        let text = current
             .as_ref()
             .map(|kv| String::from_utf8(kv.value.to_vec()).unwrap());
         let number: u64 = text.map_or(0, |text| text.parse().unwrap());
-        let revision = known.map_or(0, |kv| kv.mod_revision);
+        let revision = current.map_or(0, |kv| kv.mod_revision);
         // The padding fills the log, so that it is purged and newcomers need snapshots.
         let next = (number + 1).to_string();
         let added = client.put_if_unchanged("count", next, revision).await;
         let padded = client.put("padding", vec![b'p'; 20_000]).await;
-        let (sure, maybe) = counted.get();
+        let (acknowledged, unknown) = totals.get();
         match added {
-            Ok(true) => counted.set((sure + 1, maybe)),
-            Err(Error::Unknown) => counted.set((sure, maybe + 1)),
+            Ok(true) => totals.set((acknowledged + 1, unknown)),
+            Err(Error::Unknown) => totals.set((acknowledged, unknown + 1)),
             _ => {}
         }
         drop(padded);
@@ -222,7 +227,7 @@ async fn count(client: Client, counted: Rc<Cell<(u64, u64)>>, stop: Rc<Cell<bool
 }
 
 /// Runs a task to its end, which must come soon.
-fn within_minutes(cluster: &mut Cluster, seed: u64, task: impl Future<Output = ()> + 'static) {
+fn run_with_deadline(cluster: &mut Cluster, seed: u64, task: impl Future<Output = ()> + 'static) {
     let done = Rc::new(Cell::new(false));
     let flag = Rc::clone(&done);
     cluster.spawn(async move {
@@ -244,15 +249,15 @@ fn seeds() -> std::ops::Range<u64> {
 }
 
 #[test]
-fn every_machine_is_replaced_under_load_and_crashes_and_nothing_is_lost() {
+fn replacing_every_member_under_load_and_crashes_loses_no_write() {
     let mut snapshots = 0;
     for seed in seeds() {
         let mut cluster = cluster(seed);
-        let counted = Rc::new(Cell::new((0, 0)));
+        let totals = Rc::new(Cell::new((0, 0)));
         let stop = Rc::new(Cell::new(false));
         let load = cluster.client();
-        cluster.spawn(count(load, Rc::clone(&counted), Rc::clone(&stop)));
-        cluster.crash_now_and_then(3 * SECOND);
+        cluster.spawn(run_counter(load, Rc::clone(&totals), Rc::clone(&stop)));
+        cluster.inject_crashes(3 * SECOND);
         for old in 0..3 {
             let new = cluster.add_machine();
             let is_learner = (seed + old as u64).is_multiple_of(2);
@@ -261,19 +266,19 @@ fn every_machine_is_replaced_under_load_and_crashes_and_nothing_is_lost() {
                 cluster.retire(old);
             }
             let client = cluster.client();
-            within_minutes(&mut cluster, seed, async move {
-                let gone = [RequestError::MemberNotFound];
-                insist(&client, &gone, || client.remove_member(old)).await;
-                let there = [RequestError::MemberExist];
-                insist(&client, &there, || client.add_member(new, is_learner)).await;
+            run_with_deadline(&mut cluster, seed, async move {
+                let absent = [RequestError::MemberNotFound];
+                retry_until_done(&client, &absent, || client.remove_member(old)).await;
+                let present = [RequestError::MemberExist];
+                retry_until_done(&client, &present, || client.add_member(new, is_learner)).await;
             });
             cluster.retire(old);
             cluster.restart(new);
             let client = cluster.client();
-            within_minutes(&mut cluster, seed, async move {
+            run_with_deadline(&mut cluster, seed, async move {
                 if is_learner {
-                    let votes = [RequestError::MemberNotLearner];
-                    insist(&client, &votes, || client.promote_member(new)).await;
+                    let already_voter = [RequestError::MemberNotLearner];
+                    retry_until_done(&client, &already_voter, || client.promote_member(new)).await;
                 }
                 client.sleep(3 * SECOND).await;
             });
@@ -298,11 +303,11 @@ fn every_machine_is_replaced_under_load_and_crashes_and_nothing_is_lost() {
             }
         });
         let value: u64 = std::str::from_utf8(&value).unwrap().parse().unwrap();
-        let (sure, maybe) = counted.get();
-        assert!(sure > 50, "seed {seed}: {sure} additions");
+        let (acknowledged, unknown) = totals.get();
+        assert!(acknowledged > 50, "seed {seed}: {acknowledged} additions");
         assert!(
-            (sure..=sure + maybe).contains(&value),
-            "seed {seed}: {value}, acknowledged {sure}, unknown {maybe}"
+            (acknowledged..=acknowledged + unknown).contains(&value),
+            "seed {seed}: {value}, acknowledged {acknowledged}, unknown {unknown}"
         );
         snapshots += cluster.snapshots_installed();
     }
@@ -319,21 +324,21 @@ fn an_addition_is_lost() {
             let client = cluster.client();
             cluster.spawn(async move {
                 for _ in 0..rounds {
-                    let count = number_of(client.get("count").await);
+                    let count = counter_value(client.get("count").await);
                     client.note("adds");
                     let _ = client.put("count", (count + 1).to_string()).await;
                 }
             });
         }
-        cluster.crash_now_and_then(SECOND);
+        cluster.inject_crashes(SECOND);
         cluster.run_until_idle(300 * SECOND);
         let client = cluster.client();
-        let count = cluster.block_on(async move { number_of(client.get("count").await) });
+        let count = cluster.block_on(async move { counter_value(client.get("count").await) });
         assert_eq!(count, 2 * rounds, "an addition was lost");
     });
 }
 
-fn number_of(found: Result<Option<KeyValue>, Error>) -> u64 {
+fn counter_value(found: Result<Option<KeyValue>, Error>) -> u64 {
     let kv = found.ok().flatten();
     kv.map_or(0, |kv| str::from_utf8(&kv.value).unwrap().parse().unwrap())
 }
@@ -349,15 +354,15 @@ fn a_lone_cluster_fails() {
 }
 
 /// Runs one of the tests that fail on purpose. What it printed, and the lines after which cargo's own begin.
-fn fail(test: &str, case: Option<&str>) -> Vec<String> {
-    let mut program = Command::new(std::env::current_exe().unwrap());
-    program.args(["--exact", test, "--ignored"]);
-    program
+fn run_failing_test(test: &str, case: Option<&str>) -> Vec<String> {
+    let mut binary = Command::new(std::env::current_exe().unwrap());
+    binary.args(["--exact", test, "--ignored"]);
+    binary
         .env_remove("QUORATE_CASE")
         .env_remove("QUORATE_SEEDS")
         .env("CARGO_PKG_NAME", "quorate-sim");
-    program.envs(case.map(|case| ("QUORATE_CASE", case)));
-    let output = program.output().expect("it runs");
+    binary.envs(case.map(|case| ("QUORATE_CASE", case)));
+    let output = binary.output().expect("it runs");
     assert!(!output.status.success(), "{test} holds");
     let text = String::from_utf8(output.stdout).expect("a text");
     let (own, _) = text
@@ -367,19 +372,19 @@ fn fail(test: &str, case: Option<&str>) -> Vec<String> {
 }
 
 /// The text after some words.
-fn after<'t>(lines: &'t [String], words: &str) -> &'t str {
-    let mut found = lines.iter().filter_map(|line| line.split_once(words));
+fn text_after<'t>(lines: &'t [String], marker: &str) -> &'t str {
+    let mut found = lines.iter().filter_map(|line| line.split_once(marker));
     found
         .next()
-        .unwrap_or_else(|| panic!("{words:?} is missing in {lines:#?}"))
+        .unwrap_or_else(|| panic!("{marker:?} is missing in {lines:#?}"))
         .1
 }
 
 #[test]
-fn what_a_failing_check_leaves() {
-    let lines = fail("an_addition_is_lost", None);
-    let said = "assertion `left == right` failed: an addition was lost";
-    assert!(lines.iter().any(|line| line == said), "{lines:#?}");
+fn failing_check_reports_a_minimized_reproducible_case() {
+    let lines = run_failing_test("an_addition_is_lost", None);
+    let message = "assertion `left == right` failed: an addition was lost";
+    assert!(lines.iter().any(|line| line == message), "{lines:#?}");
     let last = lines.last().unwrap();
     let (case, command) = last
         .strip_prefix("QUORATE_CASE='")
@@ -388,46 +393,46 @@ fn what_a_failing_check_leaves() {
         .unwrap();
     assert_eq!(command, "cargo test -p quorate-sim an_addition_is_lost");
     // No crash is needed, and one round of each task is enough.
-    let (_, made_of) = case.split_once(',').unwrap();
+    let (_, overrides) = case.split_once(',').unwrap();
     assert_eq!(
-        made_of, "faults=none,plain=network+disks,rounds=1",
+        overrides, "faults=none,plain=network+disks,rounds=1",
         "{case}"
     );
     let start = lines.iter().position(|line| line.starts_with("Anomaly:"));
     let headline = &lines[start.expect("the report has a headline")..][..5];
-    let value = |line: usize, label| after(&headline[line..=line], label).trim();
-    assert!(value(1, "Evidence:").starts_with(said), "{headline:#?}");
+    let value = |line: usize, label| text_after(&headline[line..=line], label).trim();
+    assert!(value(1, "Evidence:").starts_with(message), "{headline:#?}");
     assert_eq!(value(2, "Faults needed:"), "no random faults");
     assert!(
         value(3, "Where to look:").starts_with("sim/tests/embedded.rs:"),
         "{headline:#?}"
     );
     assert_eq!(value(4, "Reproduce:"), last);
-    let page = std::fs::read_to_string(after(&lines, "HTML report: ")).unwrap();
-    assert!(page.contains("an addition was lost") && page.contains("put count = 1"));
-    assert!(!page.contains("<b>addition"), "a name is no markup");
+    let report = std::fs::read_to_string(text_after(&lines, "HTML report: ")).unwrap();
+    assert!(report.contains("an addition was lost") && report.contains("put count = 1"));
+    assert!(!report.contains("<b>addition"), "a name is no markup");
 
-    let again = fail("an_addition_is_lost", Some(case));
+    let again = run_failing_test("an_addition_is_lost", Some(case));
     assert_eq!(again.last(), Some(last));
-    assert!(again.iter().any(|line| line == said), "{again:#?}");
-    let wrong = fail("an_addition_is_lost", Some("lost <b>addition</b>:7,rounds"));
+    assert!(again.iter().any(|line| line == message), "{again:#?}");
+    let wrong = run_failing_test("an_addition_is_lost", Some("lost <b>addition</b>:7,rounds"));
     let wrong = wrong.join("\n");
     assert!(wrong.contains("\"rounds\" has no value"), "{wrong}");
 }
 
 #[test]
-fn a_cluster_without_a_check_tells_its_seed_and_makes_a_page_when_asked() {
-    let lines = fail("a_lone_cluster_fails", None);
+fn standalone_cluster_prints_its_seed_and_writes_a_report_on_request() {
+    let lines = run_failing_test("a_lone_cluster_fails", None);
     let command = "QUORATE_CASE=11 cargo test -p quorate-sim a_lone_cluster_fails";
     assert_eq!(lines.last().unwrap(), command);
-    let again = fail("a_lone_cluster_fails", Some("11"));
+    let again = run_failing_test("a_lone_cluster_fails", Some("11"));
     assert_eq!(again.last().unwrap(), command);
-    let page = std::fs::read_to_string(after(&again, "HTML report: ")).unwrap();
-    assert!(page.contains("it was written") && page.contains("put k = v"));
+    let report = std::fs::read_to_string(text_after(&again, "HTML report: ")).unwrap();
+    assert!(report.contains("it was written") && report.contains("put k = v"));
 }
 
 #[test]
-fn a_test_that_depends_on_more_than_the_seed_is_told_so() {
+fn nondeterministic_test_is_not_shrunk() {
     let calls = Cell::new(0);
     let run = AssertUnwindSafe(|| {
         embedded::check("once", 0..1, |_| {
@@ -441,17 +446,17 @@ fn a_test_that_depends_on_more_than_the_seed_is_told_so() {
 }
 
 #[test]
-fn injected_faults_are_of_all_kinds_and_end() {
-    let (mut still, mut down) = (0, 0);
+fn injected_faults_pause_tasks_stop_members_and_end() {
+    let (mut task_pauses, mut down) = (0, 0);
     for seed in 0..10 {
         let mut cluster = cluster(seed);
         let client = cluster.client();
-        let beats = Rc::new(RefCell::new(Vec::new()));
-        let heard = Rc::clone(&beats);
+        let ticks = Rc::new(RefCell::new(Vec::new()));
+        let task_ticks = Rc::clone(&ticks);
         cluster.spawn(async move {
             loop {
                 client.sleep(SECOND / 10).await;
-                heard.borrow_mut().push(client.now());
+                task_ticks.borrow_mut().push(client.now());
             }
         });
         cluster.inject_faults(SECOND / 2);
@@ -464,7 +469,7 @@ fn injected_faults_are_of_all_kinds_and_end() {
         });
         cluster.end_faults();
         assert!((0..3).all(|member| cluster.is_up(member)));
-        still += beats
+        task_pauses += ticks
             .borrow()
             .windows(2)
             .filter(|pair| pair[1] - pair[0] > SECOND)
@@ -476,5 +481,5 @@ fn injected_faults_are_of_all_kinds_and_end() {
         });
         assert!(written.is_ok(), "seed {seed}: {written:?}");
     }
-    assert!(still > 5 && down > 5, "{still} {down}");
+    assert!(task_pauses > 5 && down > 5, "{task_pauses} {down}");
 }

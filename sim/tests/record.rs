@@ -1,18 +1,18 @@
 //! A recorded run is the run that it would have been, and its record holds together.
 
 use quorate_sim::options::Options;
-use quorate_sim::record::path::Thing;
-use quorate_sim::record::{Fate, Place, Record, What, record};
+use quorate_sim::record::path::PathSubject;
+use quorate_sim::record::{DeliveryStatus, EventKind, EventLocation, Record, record};
 use quorate_sim::run::{run_options, run_seed};
 
 fn recorded(seed: u64) -> Record {
-    let (report, record) = record(|| run_options(seed, Options::draw_standard(seed), false));
+    let (report, record) = record(|| run_options(seed, Options::sample_standard(seed), false));
     assert_eq!(report.failure, None);
     record
 }
 
 #[test]
-fn recording_changes_nothing() {
+fn recording_does_not_change_the_run() {
     for seed in 30..34 {
         let plain = run_seed(seed, false);
         let (report, record) = record(|| run_seed(seed, false));
@@ -24,46 +24,58 @@ fn recording_changes_nothing() {
 }
 
 #[test]
-fn every_message_has_its_end() {
+fn messages_are_matched_to_their_arrivals() {
     let record = recorded(3);
-    let fates = record.messages.iter().map(|it| record.fate(it));
-    let fates: Vec<_> = fates.collect();
-    let count = |fate| fates.iter().filter(|it| **it == fate).count();
-    assert!(count(Fate::Delivered) > 1000 && count(Fate::Lost) > 0);
+    let statuses = record.messages.iter().map(|it| record.delivery_status(it));
+    let statuses: Vec<_> = statuses.collect();
+    let count = |status| statuses.iter().filter(|it| **it == status).count();
+    assert!(count(DeliveryStatus::Delivered) > 1000 && count(DeliveryStatus::Lost) > 0);
     // Only what was sent at the very end is still on its way.
-    assert!(count(Fate::UnderWay) < 50, "{}", count(Fate::UnderWay));
+    assert!(
+        count(DeliveryStatus::UnderWay) < 50,
+        "{}",
+        count(DeliveryStatus::UnderWay)
+    );
     for message in &record.messages {
         let sent = &record.events[message.sent];
-        assert_eq!(sent.place, Place::Member(message.from));
+        assert_eq!(sent.place, EventLocation::Member(message.from));
         for arrived in &message.arrived {
-            assert_eq!(record.events[*arrived].place, Place::Member(message.to));
+            assert_eq!(
+                record.events[*arrived].place,
+                EventLocation::Member(message.to)
+            );
             assert!(record.events[*arrived].at_ns > sent.at_ns);
         }
     }
 }
 
 #[test]
-fn the_path_of_a_put_leads_from_the_client_over_the_disks_of_a_quorum_to_its_answer() {
+fn path_of_a_put_includes_quorum_writes_before_the_response() {
     let record = recorded(3);
     let put = |it: &(usize, &quorate_sim::record::Operation)| {
         it.1.text.starts_with("put") && it.1.answer.is_some()
     };
-    let (place, operation) =
+    let (index, operation) =
         (record.operations.iter().enumerate().find(put)).expect("a put that was answered");
-    let path = record.path(&Thing::Operation(place));
+    let path = record.path(&PathSubject::Operation(index));
     assert_eq!(path.first(), Some(&operation.began));
     let ended = operation.ended.expect("it was answered");
-    let before: Vec<_> = path.into_iter().filter(|moment| *moment < ended).collect();
-    let at = |is_it: fn(&What) -> bool| {
-        let events = before.iter().map(|moment| &record.events[*moment]);
-        events.filter(|event| is_it(&event.what)).count()
+    let before: Vec<_> = path
+        .into_iter()
+        .filter(|event_index| *event_index < ended)
+        .collect();
+    let at = |is_match: fn(&EventKind) -> bool| {
+        let events = before
+            .iter()
+            .map(|event_index| &record.events[*event_index]);
+        events.filter(|event| is_match(&event.what)).count()
     };
     assert!(
-        at(|what| matches!(what, What::Wants(_))) >= 2,
+        at(|kind| matches!(kind, EventKind::Wants(_))) >= 2,
         "the leader and one more"
     );
-    assert!(at(|what| matches!(what, What::Written(_))) >= 2);
-    assert_eq!(at(|what| matches!(what, What::Answers(_))), 1);
+    assert!(at(|kind| matches!(kind, EventKind::Written(_))) >= 2);
+    assert_eq!(at(|kind| matches!(kind, EventKind::Answers(_))), 1);
     let key = &operation.keys[0].first;
     let changes = record
         .members

@@ -29,7 +29,7 @@ use quorate_sim::scenario::{Gathered, Scenario};
 const MILLISECOND: u64 = 1_000_000;
 const SECOND: u64 = 1000 * MILLISECOND;
 
-const GOOD_NETWORK: NetworkOptions = NetworkOptions {
+const RELIABLE_NETWORK: NetworkOptions = NetworkOptions {
     delay_ns: MILLISECOND,
     loss_ppm: 0,
     repeat_ppm: 0,
@@ -40,7 +40,7 @@ const GOOD_NETWORK: NetworkOptions = NetworkOptions {
 };
 
 /// Writes and reads one key, and notes what it was told and when.
-async fn use_one_key(client: Client, number: u64, history: Rc<RefCell<History>>) {
+async fn run_register_client(client: Client, number: u64, history: Rc<RefCell<History>>) {
     let now_ns = || client.now().as_nanos() as u64;
     for round in 0..10 {
         let value = format!("{number}-{round}");
@@ -74,7 +74,7 @@ async fn use_one_key(client: Client, number: u64, history: Rc<RefCell<History>>)
 }
 
 #[test]
-fn a_cluster_inside_a_test_is_linearizable() {
+fn embedded_cluster_is_linearizable() {
     let options = embedded::Options {
         members: 3,
         heartbeat: Duration::from_millis(100),
@@ -85,27 +85,27 @@ fn a_cluster_inside_a_test_is_linearizable() {
     let mut cluster = Cluster::new(3, options);
     assert!(cluster.run_until(Duration::from_secs(30), |it| it.leader().is_some()));
     cluster.crash_now_and_then(Duration::from_secs(1));
-    let seen = Rc::new(RefCell::new(History::default()));
+    let recorded = Rc::new(RefCell::new(History::default()));
     for number in 0..3 {
-        let task = use_one_key(cluster.client(), number, Rc::clone(&seen));
+        let task = run_register_client(cluster.client(), number, Rc::clone(&recorded));
         cluster.spawn(task);
     }
     assert!(cluster.run_until_idle(Duration::from_secs(300)));
 
-    let mut seen = seen.take();
-    let compared = seen.judge().expect("linearizable");
-    assert!(compared.writes > 0 && compared.reads > 0, "{compared:?}");
+    let mut recorded = recorded.take();
+    let stats = recorded.judge().expect("linearizable");
+    assert!(stats.writes > 0 && stats.reads > 0, "{stats:?}");
 
-    let lines: Vec<_> = seen.0.iter().map(history::write_line).collect();
+    let lines: Vec<_> = recorded.0.iter().map(history::write_line).collect();
     let (read, _) = history::read_lines(lines.join("\n").as_bytes()).expect("what was written");
-    assert_eq!(read, seen);
+    assert_eq!(read, recorded);
 
     // The store does not go back.
     let last_ns = cluster.now().as_nanos() as u64;
     let stale = Operation::get(9, last_ns, "k").answered(last_ns + 1, 1, vec![Found::Got(vec![])]);
-    seen.0.push(stale);
+    recorded.0.push(stale);
     assert!(matches!(
-        seen.judge(),
+        recorded.judge(),
         Err(history::Fault::Violation { .. })
     ));
 }
@@ -120,13 +120,13 @@ fn options() -> Options {
         think_ns: 20 * MILLISECOND,
         target: Asked::Any,
     };
-    let shown = |shown, plus| Term { shown, plus };
+    let term = |term, plus| Term { shown: term, plus };
     let has_entries = Predicate {
         text: "leader.last > 20".to_owned(),
         comparisons: vec![Comparison {
-            left: shown(Some((Subject::Leader, Field::Last)), 0),
+            left: term(Some((Subject::Leader, Field::Last)), 0),
             relation: Relation::More,
-            right: shown(None, 20),
+            right: term(None, 20),
         }],
     };
     let crash = Fault {
@@ -172,7 +172,7 @@ fn options() -> Options {
             stall_ppm: 0,
             torn_ppm: 0,
         },
-        network: GOOD_NETWORK,
+        network: RELIABLE_NETWORK,
         clocks: ClockOptions {
             rate_ppm: 200,
             forget: false,
@@ -191,7 +191,7 @@ fn options() -> Options {
 }
 
 #[test]
-fn a_seed_runs_with_options_that_are_written_out() {
+fn seed_runs_with_explicit_options() {
     catch_panics();
     let SeedReport {
         seed,
@@ -215,7 +215,7 @@ fn a_seed_runs_with_options_that_are_written_out() {
 }
 
 #[test]
-fn a_scenario_is_read_and_holds() {
+fn scenario_parses_and_passes() {
     let text = "# A leader that crashes under load.\n\
         format = 1\nname = \"crash\"\n\
         [cluster]\nmembers = 3\n[time]\nsafety = \"5s\"\n\
@@ -236,17 +236,17 @@ fn a_scenario_is_read_and_holds() {
             *counts.entry(kind).or_insert(0) += count;
         }
     }
-    let gathered = Gathered {
+    let coverage = Gathered {
         facts: &facts,
         counts: &counts,
     };
-    assert_eq!(scenario.expectations.unmet(&gathered), [""; 0]);
+    assert_eq!(scenario.expectations.unmet(&coverage), [""; 0]);
     let error = Scenario::parse("x.toml", "format = 2\n").expect_err("another format");
     assert!(error.to_string().starts_with("x.toml:1:"), "{error}");
 }
 
 #[test]
-fn every_kind_of_load_has_a_name() {
+fn every_workload_kind_has_a_name() {
     let all: [(&'static str, Work); 18] = Work::all();
     for (name, work) in all {
         assert_eq!(Work::named(name), Some(work));
@@ -281,7 +281,7 @@ fn reads_are_checked_against_the_log() {
 }
 
 #[test]
-fn disks_and_networks_work_by_themselves() {
+fn disk_and_network_work_standalone() {
     let faults = DiskFaults {
         torn_ppm: 0,
         capacity_bytes: Some(1 << 20),
@@ -294,7 +294,7 @@ fn disks_and_networks_work_by_themselves() {
     let disk = disk.lose_power();
     assert_eq!(disk.read_file("kept").as_deref(), Some(&b"text"[..]));
 
-    let mut network = Network::new(1, GOOD_NETWORK);
+    let mut network = Network::new(1, RELIABLE_NETWORK);
     let message = Message {
         term: 7,
         ..Message::default()

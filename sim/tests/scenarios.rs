@@ -14,7 +14,7 @@ fn all() -> Vec<Scenario> {
 }
 
 #[test]
-fn each_says_what_it_hunts_and_what_must_happen() {
+fn every_scenario_has_a_description_and_expectations() {
     let all = all();
     for scenario in &all {
         let name = &scenario.name;
@@ -33,30 +33,30 @@ fn each_says_what_it_hunts_and_what_must_happen() {
         );
     }
     for kind in KINDS.iter().chain([&ALTERED]) {
-        let asks = |scenario: &Scenario| {
+        let covers_kind = |scenario: &Scenario| {
             let is_mixture = scenario.name == "everything";
             scenario.expectations.faults.contains(kind) && !is_mixture
         };
-        assert!(all.iter().any(asks), "no scenario is about {kind}");
+        assert!(all.iter().any(covers_kind), "no scenario is about {kind}");
     }
 }
 
 #[test]
-fn each_holds_in_its_first_seed() {
+fn every_scenario_passes_seed_zero() {
     catch_panics();
     let all = all();
     // On two threads; each run is alone in its own.
     std::thread::scope(|scope| {
         let (even, odd) = (all.iter().step_by(2), all.iter().skip(1).step_by(2));
-        let other = scope.spawn(|| odd.for_each(first_seed_holds));
-        even.for_each(first_seed_holds);
+        let other = scope.spawn(|| odd.for_each(assert_seed_zero_passes));
+        even.for_each(assert_seed_zero_passes);
         if let Err(panic) = other.join() {
             std::panic::resume_unwind(panic);
         }
     });
 }
 
-fn first_seed_holds(scenario: &Scenario) {
+fn assert_seed_zero_passes(scenario: &Scenario) {
     let report = run_scenario(scenario, 0, false);
     if let Some(failure) = report.failure {
         let file = format!("scenarios/{}.toml", scenario.name);

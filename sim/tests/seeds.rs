@@ -4,19 +4,19 @@ use std::collections::BTreeMap;
 use std::process::Command;
 
 use quorate_sim::check::{Facts, PROPERTIES};
-use quorate_sim::plan::is_drill;
+use quorate_sim::plan::is_recovery_test;
 use quorate_sim::run::{SeedReport, catch_panics, run_seed};
 
 /// Seeds of the plain test. They run in a debug build, so they are few; `quorate-sim run` takes as many as one likes.
 const SEEDS: u64 = 200;
 /// Seeds that run a second time.
-const TWICE_EVERY: u64 = 20;
+const DETERMINISM_STEP: u64 = 20;
 
 /// Runs every `step`-th seed, on two threads; each run is alone in its own.
 fn run(step: u64) -> Vec<SeedReport> {
-    let part = |rest: u64| {
-        let mine = (rest * step..SEEDS).step_by(2 * step as usize);
-        mine.map(|seed| run_seed(seed, false)).collect::<Vec<_>>()
+    let part = |offset: u64| {
+        let seeds = (offset * step..SEEDS).step_by(2 * step as usize);
+        seeds.map(|seed| run_seed(seed, false)).collect::<Vec<_>>()
     };
     std::thread::scope(|scope| {
         let other = scope.spawn(|| part(1));
@@ -27,7 +27,7 @@ fn run(step: u64) -> Vec<SeedReport> {
 }
 
 #[test]
-fn every_property_holds_and_is_looked_at() {
+fn random_seeds_pass_cover_every_property_and_are_deterministic() {
     catch_panics();
     let (mut facts, mut counts) = (Facts::new(), BTreeMap::new());
     let mut hashes = BTreeMap::new();
@@ -44,12 +44,15 @@ fn every_property_holds_and_is_looked_at() {
     }
     assert_eq!(facts.iter().count(), PROPERTIES.len());
     for (name, count) in facts.iter() {
-        assert!(count > 0 || is_drill(name), "{name} was never looked at");
+        assert!(
+            count > 0 || is_recovery_test(name),
+            "{name} was never looked at"
+        );
     }
     for (kind, count) in counts {
-        assert!(count > 0 || is_drill(kind), "{kind} never happened");
+        assert!(count > 0 || is_recovery_test(kind), "{kind} never happened");
     }
-    for report in run(TWICE_EVERY) {
+    for report in run(DETERMINISM_STEP) {
         assert_eq!(
             Some(&report.hash),
             hashes.get(&report.seed),

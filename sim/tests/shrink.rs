@@ -4,23 +4,23 @@
 use std::process::Command;
 use std::time::Duration;
 
-use quorate_core::museum::{Bug, find, plant, with_strikes};
+use quorate_core::museum::{Bug, find, inject, with_trigger_limit};
+use quorate_sim::budget::events_in;
 use quorate_sim::cause::{Cause, Origin};
 use quorate_sim::check::Property;
-use quorate_sim::effort::worth;
-use quorate_sim::museum::{Hunt, Sorted, TRAIL_SEEDS};
+use quorate_sim::museum::{BugTarget, Grouping, SEARCH_SEED_STRIDE};
 use quorate_sim::options::{Case, Options};
 use quorate_sim::run::{catch_panics, run_scenario};
 use quorate_sim::scenario::{Scenario, write};
-use quorate_sim::shrink::{Failing, Shrinker, make_sayable, run_case};
-use quorate_sim::world::Occasion;
+use quorate_sim::shrink::{Failing, Shrinker, normalize, run_case};
+use quorate_sim::world::StepKind;
 
 #[test]
-fn a_planted_bug_leaves_a_small_scenario_that_fails_until_it_is_mended() {
+fn injected_bug_shrinks_to_a_scenario_that_fails_only_with_the_bug() {
     catch_panics();
-    plant(Some(Bug::CommitIndexUnsorted));
-    let mut options = Options::draw(0);
-    make_sayable(&mut options);
+    inject(Some(Bug::CommitIndexUnsorted));
+    let mut options = Options::sample(0);
+    normalize(&mut options);
     let case = Case::new(0, options);
     let trial = run_case(&case, u64::MAX);
     let failing = Failing {
@@ -46,7 +46,7 @@ fn a_planted_bug_leaves_a_small_scenario_that_fails_until_it_is_mended() {
     let seed = scenario.seed.expect("it names its seed");
     let again = run_scenario(&scenario, seed, false);
     assert!(
-        again.failure.is_some_and(|it| it.is_like(&failure)),
+        again.failure.is_some_and(|it| it.is_equivalent(&failure)),
         "{text}"
     );
     assert_eq!(again.events, small.events);
@@ -55,31 +55,35 @@ fn a_planted_bug_leaves_a_small_scenario_that_fails_until_it_is_mended() {
     let last = cause.curve.last().expect("a curve");
     assert!(last.share.failed > 0, "{:?}", cause.curve);
 
-    plant(None);
-    let mended = run_scenario(&scenario, seed, false);
-    assert_eq!(mended.failure, None);
+    inject(None);
+    let fixed = run_scenario(&scenario, seed, false);
+    assert_eq!(fixed.failure, None);
 }
 
-fn hunts(bugs: &[&str]) -> Vec<Hunt> {
+fn bug_searches(bugs: &[&str]) -> Vec<BugTarget> {
     // Where `scenarios/` is. No test here needs another place.
     std::env::set_current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/..")).expect("the workspace");
-    let hunts = bugs.iter().map(|id| Hunt::new(find(id).expect("a bug")));
-    hunts.collect::<Result<_, _>>().expect("good scenarios")
+    let searches = bugs
+        .iter()
+        .map(|id| BugTarget::new(find(id).expect("a bug")));
+    searches.collect::<Result<_, _>>().expect("good scenarios")
 }
 
 #[test]
-fn what_is_said_about_a_failure_is_what_the_bug_does() {
+fn failure_analysis_matches_the_injected_bug() {
     catch_panics();
-    for hunt in hunts(&["B08", "B11"]) {
-        let catch = hunt.follow(TRAIL_SEEDS, 50).expect("the bug is found");
-        let explained = hunt.explain(&catch, worth(Duration::from_secs(60)));
+    for search in bug_searches(&["B08", "B11"]) {
+        let catch = search
+            .find_failure(SEARCH_SEED_STRIDE, 50)
+            .expect("the bug is found");
+        let explained = search.diagnose(&catch, events_in(Duration::from_secs(60)));
         let explained = explained.expect("it fails again");
-        let (small, id) = (&explained.small, hunt.exhibit.id);
+        let (small, id) = (&explained.small, search.exhibit.id);
         assert!(explained.ratio() >= 20.0, "{id}: {} events", small.events);
         let written = explained.written.expect("a written case");
         assert!(small.events * 2 <= written * 3, "{id}: {}", small.events);
         assert!(
-            explained.is_right(hunt.exhibit),
+            explained.has_expected_faults(search.exhibit),
             "{id}: {:?}",
             explained.cause.needed()
         );
@@ -89,64 +93,68 @@ fn what_is_said_about_a_failure_is_what_the_bug_does() {
 }
 
 #[test]
-fn failures_are_put_together_by_their_bugs() {
+fn failures_are_grouped_by_bug() {
     catch_panics();
     // Two break `raft.promise`, and two lose what was synced.
-    let hunts = hunts(&["B08", "B09", "B10", "B17"]);
-    let sorted = Sorted::find(&hunts, 5, TRAIL_SEEDS, 200, 2, |_| {});
+    let searches = bug_searches(&["B08", "B09", "B10", "B17"]);
+    let sorted = Grouping::find(&searches, 5, SEARCH_SEED_STRIDE, 200, 2, |_| {});
     assert_eq!(sorted.bugs.len(), 20);
     let groups: Vec<_> = (0..sorted.groups.len())
         .map(|it| sorted.bugs_of(it))
         .collect();
     assert!(groups.iter().all(|bugs| bugs.len() == 1), "{groups:?}");
     // One in twenty may stand alone.
-    assert!(sorted.right() >= 19, "{groups:?}");
+    assert!(sorted.correct_count() >= 19, "{groups:?}");
 }
 
 #[test]
-fn damage_is_traced_back_to_the_step_that_did_it() {
+fn latent_damage_is_traced_to_the_step_that_caused_it() {
     catch_panics();
-    for (hunt, occasion) in hunts(&["B17", "B23"])
+    for (search, step_kind) in bug_searches(&["B17", "B23"])
         .iter()
-        .zip([Occasion::Sync, Occasion::Image])
+        .zip([StepKind::Sync, StepKind::Image])
     {
         let latent = (0..100).find_map(|seed| {
-            let origin = hunt.with_bug(|| Origin::find(&hunt.case(seed)))?;
-            origin.is_latent.then(|| (hunt.case(seed), origin))
+            let origin = search.with_bug(|| Origin::find(&search.case(seed)))?;
+            origin.is_latent.then(|| (search.case(seed), origin))
         });
         let (case, origin) = latent.expect("it mostly shows late");
-        let (_, struck) = hunt.with_bug(|| with_strikes(usize::MAX, || run_case(&case, u64::MAX)));
+        let (_, trigger_events) =
+            search.with_bug(|| with_trigger_limit(usize::MAX, || run_case(&case, u64::MAX)));
         assert!(
-            struck.iter().any(|it| it.abs_diff(origin.event) <= 1),
-            "{origin:?}: {struck:?}"
+            trigger_events
+                .iter()
+                .any(|it| it.abs_diff(origin.event) <= 1),
+            "{origin:?}: {trigger_events:?}"
         );
-        assert_eq!(origin.occasion, occasion);
+        assert_eq!(origin.occasion, step_kind);
         assert_eq!(Origin::find(&case), None, "it holds without the bug");
     }
 }
 
 #[test]
-fn inspections_see_damage_in_logs_rows_indexes_and_watches() {
+fn inspections_detect_damage_in_wal_rows_indexes_and_watches() {
     catch_panics();
-    for (bug, occasion, damage) in [
-        ("B18", Occasion::Start, "recovered an altered log entry"),
-        ("B28", Occasion::Turn, "stores the wrong change"),
-        ("B30", Occasion::Turn, "a watch went back"),
-        ("B32", Occasion::Turn, "is missing history"),
-        ("B33", Occasion::Start, "missing from its key index"),
-        ("B35", Occasion::Turn, "a watch started too early"),
+    for (bug, step_kind, damage) in [
+        ("B18", StepKind::Start, "recovered an altered log entry"),
+        ("B28", StepKind::Turn, "stores the wrong change"),
+        ("B30", StepKind::Turn, "a watch went back"),
+        ("B32", StepKind::Turn, "is missing history"),
+        ("B33", StepKind::Start, "missing from its key index"),
+        ("B35", StepKind::Turn, "a watch started too early"),
     ] {
-        let hunt = hunts(&[bug]).remove(0);
-        let origins = (0..500).filter_map(|seed| hunt.with_bug(|| Origin::find(&hunt.case(seed))));
+        let search = bug_searches(&[bug]).remove(0);
+        let origins =
+            (0..500).filter_map(|seed| search.with_bug(|| Origin::find(&search.case(seed))));
         // A bug may do other damage as well.
-        let is_it = |it: &Origin| it.is_latent && it.damage.message.contains(damage);
-        let origin = origins.take(5).find(is_it).expect(bug);
-        assert_eq!(origin.occasion, occasion, "{bug}");
+        let is_expected = |it: &Origin| it.is_latent && it.damage.message.contains(damage);
+        let origin = origins.take(5).find(is_expected).expect(bug);
+        assert_eq!(origin.occasion, step_kind, "{bug}");
     }
 }
 
 #[test]
-fn a_cause_that_cannot_be_written_says_so() {
+fn unwritable_output_directory_is_reported() {
     let run = Command::new(env!("CARGO_BIN_EXE_quorate-sim"))
         .args(["run", "--museum", "B06", "--seed", "0", "--json"])
         .args(["--shrink-limit", "1s", "--out"])
@@ -157,8 +165,8 @@ fn a_cause_that_cannot_be_written_says_so() {
     let text = String::from_utf8(run.stdout).expect("text");
     let last = text.lines().last().expect("a line");
     let group: serde_json::Value = serde_json::from_str(last).expect(last);
-    let why = group["unexplained"].as_str().expect(last);
-    assert!(why.starts_with("cannot write into "), "{why}");
+    let reason = group["unexplained"].as_str().expect(last);
+    assert!(reason.starts_with("cannot write into "), "{reason}");
     assert_eq!(group["failures"][0]["seed"], 0);
 }
 

@@ -27,10 +27,10 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
 }
 
 fn defragment(directory: &str, arguments: &Arguments) -> Result<(), Failure> {
-    let mut disk = files::take_directory(directory, files::timeout(arguments))?;
-    let path = log::text(files::database(directory));
+    let mut disk = files::lock_data_dir(directory, files::timeout(arguments))?;
+    let path = log::json_string(files::database_path(directory));
     log::line("info", "defragmenting", &[("path", path.clone())]);
-    let done = offline::defragment(&mut disk).map_err(Failure::general)?;
+    let sizes = offline::defragment(&mut disk).map_err(Failure::general)?;
     log::line(
         "info",
         "finished defragmenting directory",
@@ -38,10 +38,10 @@ fn defragment(directory: &str, arguments: &Arguments) -> Result<(), Failure> {
             ("path", path),
             (
                 "current-db-size-bytes-diff",
-                (i128::from(done.after) - i128::from(done.before)).to_string(),
+                (i128::from(sizes.after) - i128::from(sizes.before)).to_string(),
             ),
-            ("current-db-size-bytes", done.after.to_string()),
-            ("current-db-size", log::text(size(done.after))),
+            ("current-db-size-bytes", sizes.after.to_string()),
+            ("current-db-size", log::json_string(size(sizes.after))),
         ],
     );
     Ok(())

@@ -31,7 +31,7 @@ pub(crate) struct Destination {
 
 impl Destination {
     /// Refuses directories that hold data.
-    pub(crate) fn free(arguments: &Arguments) -> Result<Self, Failure> {
+    pub(crate) fn from_arguments(arguments: &Arguments) -> Result<Self, Failure> {
         let given_data = match arguments.text("data-dir") {
             "" => format!("{}.etcd", arguments.text("name")),
             given => given.to_owned(),
@@ -39,7 +39,7 @@ impl Destination {
         let given_wal = arguments.text("wal-dir");
         let options = wal::Options {
             segment_bytes: SEGMENT_BYTES,
-            ..files::log_options(given_wal)?
+            ..files::wal_options(given_wal)?
         };
         let data = files::resolve(&given_data)?;
         let (snap, wal) = (data.join(DIRECTORY), data.join(&options.directory));
@@ -68,10 +68,10 @@ impl Destination {
     }
 
     /// The fields of etcdutl's log lines.
-    pub(crate) fn fields(&self, file: &str) -> Vec<(&'static str, String)> {
-        let path = |path: &Path| log::text(path.display().to_string());
+    pub(crate) fn log_fields(&self, file: &str) -> Vec<(&'static str, String)> {
+        let path = |path: &Path| log::json_string(path.display().to_string());
         vec![
-            ("path", log::text(file)),
+            ("path", log::json_string(file)),
             ("wal-dir", path(&self.wal)),
             ("data-dir", path(&self.data)),
             ("snap-dir", path(&self.data.join(DIRECTORY))),
@@ -79,7 +79,7 @@ impl Destination {
     }
 
     /// Removes what a failed restore wrote. Errors are ignored: the caller reports the first one.
-    pub(crate) fn clear(&self) {
+    pub(crate) fn clean_up(&self) {
         let _ = std::fs::remove_dir_all(self.wal.join(WAL_STAGING));
         let segments = files::segments(&self.wal).into_iter().flatten();
         let snap = self.data.join(DIRECTORY).read_dir().into_iter().flatten();

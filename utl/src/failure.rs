@@ -6,9 +6,9 @@ pub(crate) enum Exit {
     /// Something was wrong with the files.
     General = 1,
     /// There is no such form of output.
-    Feature = 4,
+    BadFeature = 4,
     /// The arguments are wrong.
-    Arguments = 128,
+    BadArguments = 128,
 }
 
 /// The end of a command that did not end well.
@@ -31,6 +31,6 @@ impl Failure {
     }
 
     pub(crate) fn arguments(message: impl std::fmt::Display) -> Self {
-        Self::new(Exit::Arguments, message)
+        Self::new(Exit::BadArguments, message)
     }
 }

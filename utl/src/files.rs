@@ -15,15 +15,15 @@ use quorate_server::disk::{Mapped, MmapDisk};
 use crate::failure::Failure;
 
 /// How often a lock is tried, as bbolt does.
-const LOCK_INTERVAL: Duration = Duration::from_millis(50);
+const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// `--timeout`; none for no limit.
 pub(crate) fn timeout(arguments: &Arguments) -> Option<Duration> {
-    Some(arguments.wait("timeout")).filter(|timeout| !timeout.is_zero())
+    Some(arguments.duration("timeout")).filter(|timeout| !timeout.is_zero())
 }
 
 /// What the system said, as Go says it.
-pub(crate) fn words(error: &io::Error) -> String {
+pub(crate) fn go_error_text(error: &io::Error) -> String {
     let text = error.to_string();
     let text = text.split(" (os error").next().unwrap_or_default();
     let mut letters = text.chars();
@@ -35,20 +35,27 @@ pub(crate) fn words(error: &io::Error) -> String {
 pub(crate) fn stat(path: &str) -> Result<(), Failure> {
     match std::fs::metadata(path) {
         Ok(_) => Ok(()),
-        Err(error) => Err(Failure::general(format!("stat {path}: {}", words(&error)))),
+        Err(error) => Err(Failure::general(format!(
+            "stat {path}: {}",
+            go_error_text(&error)
+        ))),
     }
 }
 
 /// All of a file, once no process changes it.
-pub(crate) fn read_image(path: &str, timeout: Option<Duration>) -> Result<Bytes, Failure> {
-    map_image(path, timeout).map(|(_, mapped)| mapped.bytes())
+pub(crate) fn read_database(path: &str, timeout: Option<Duration>) -> Result<Bytes, Failure> {
+    map_database(path, timeout).map(|(_, mapped)| mapped.bytes())
 }
 
 /// The same, to be read in pieces.
-pub(crate) fn map_image(path: &str, timeout: Option<Duration>) -> Result<(File, Mapped), Failure> {
-    let failed = |error: io::Error| Failure::general(format!("open {path}: {}", words(&error)));
+pub(crate) fn map_database(
+    path: &str,
+    timeout: Option<Duration>,
+) -> Result<(File, Mapped), Failure> {
+    let failed =
+        |error: io::Error| Failure::general(format!("open {path}: {}", go_error_text(&error)));
     let file = File::open(path).map_err(failed)?;
-    wait(timeout, || match file.try_lock_shared() {
+    poll_until(timeout, || match file.try_lock_shared() {
         Ok(()) => Some(Ok(())),
         Err(TryLockError::WouldBlock) => None,
         Err(TryLockError::Error(error)) => Some(Err(failed(error))),
@@ -60,18 +67,21 @@ pub(crate) fn map_image(path: &str, timeout: Option<Duration>) -> Result<(File, 
 }
 
 /// Takes a data directory that has an image, once no process works on it.
-pub(crate) fn take_directory(
+pub(crate) fn lock_data_dir(
     directory: &str,
     timeout: Option<Duration>,
 ) -> Result<MmapDisk, Failure> {
-    stat(&database(directory))?;
-    take_root(directory, timeout)
+    stat(&database_path(directory))?;
+    lock_directory(directory, timeout)
 }
 
 /// Takes a data directory, whatever is in it, once no process works on it.
-pub(crate) fn take_root(directory: &str, timeout: Option<Duration>) -> Result<MmapDisk, Failure> {
+pub(crate) fn lock_directory(
+    directory: &str,
+    timeout: Option<Duration>,
+) -> Result<MmapDisk, Failure> {
     let root = if directory.is_empty() { "." } else { directory };
-    wait(timeout, || match MmapDisk::open(root) {
+    poll_until(timeout, || match MmapDisk::open(root) {
         Err(DiskError {
             kind: DiskErrorKind::Locked,
             ..
@@ -82,12 +92,12 @@ pub(crate) fn take_root(directory: &str, timeout: Option<Duration>) -> Result<Mm
 }
 
 /// Where the image of a data directory is, as etcdutl names it.
-pub(crate) fn database(directory: &str) -> String {
+pub(crate) fn database_path(directory: &str) -> String {
     Path::new(directory).join(DATABASE).display().to_string()
 }
 
 /// Where `--wal-dir` says that the log lies.
-pub(crate) fn log_options(given: &str) -> Result<wal::Options, Failure> {
+pub(crate) fn wal_options(given: &str) -> Result<wal::Options, Failure> {
     if given.is_empty() {
         return Ok(wal::Options::default());
     }
@@ -147,15 +157,15 @@ fn timed_out(path: &str) -> Failure {
 }
 
 /// Asks until there is an answer, or time is up.
-fn wait<T>(timeout: Option<Duration>, mut ask: impl FnMut() -> Option<T>) -> Option<T> {
-    let begin = Instant::now();
+fn poll_until<T>(timeout: Option<Duration>, mut attempt: impl FnMut() -> Option<T>) -> Option<T> {
+    let started = Instant::now();
     loop {
-        if let Some(answer) = ask() {
-            return Some(answer);
+        if let Some(value) = attempt() {
+            return Some(value);
         }
-        if timeout.is_some_and(|timeout| begin.elapsed() >= timeout) {
+        if timeout.is_some_and(|timeout| started.elapsed() >= timeout) {
             return None;
         }
-        std::thread::sleep(LOCK_INTERVAL);
+        std::thread::sleep(LOCK_RETRY_INTERVAL);
     }
 }

@@ -9,7 +9,7 @@ use quorate_etcd_cli::cobra::{Arguments, Flag, Kind};
 use crate::failure::Failure;
 use crate::files;
 use crate::output::{Cell, Format};
-use crate::status::damaged;
+use crate::status::integrity_error;
 
 pub(crate) const FLAGS: &[Flag] = &[Flag::new(
     "rev",
@@ -20,16 +20,16 @@ pub(crate) const FLAGS: &[Flag] = &[Flag::new(
 
 pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let file = &arguments.positional[0];
-    let format = Format::named(arguments.text("write-out"));
+    let format = Format::parse(arguments.text("write-out"));
     files::stat(file)?;
     let format = format?;
-    let image = files::read_image(file, files::timeout(arguments))?;
-    let hash = of_image(image, Revision(arguments.int("rev")))?;
+    let database = files::read_database(file, files::timeout(arguments))?;
+    let hash = hash_database(database, Revision(arguments.int("rev")))?;
     let cell = |column, field, json, value: i64| Cell {
         column,
         field,
         json,
-        shown: value.to_string(),
+        display: value.to_string(),
         value: value.to_string(),
     };
     format.print(&[
@@ -51,14 +51,14 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
 }
 
 /// The hash of what an image holds, at a revision; 0 is the last one.
-pub(crate) fn of_image(image: Bytes, revision: Revision) -> Result<HashKv, Failure> {
-    let loaded = checkpoint::load(image).map_err(|error| damaged(&error))?;
+pub(crate) fn hash_database(database: Bytes, revision: Revision) -> Result<HashKv, Failure> {
+    let loaded = checkpoint::load(database).map_err(|error| integrity_error(&error))?;
     let (scheduled, finished) = (
         loaded.contents.scheduled_compact,
         loaded.contents.finished_compact,
     );
-    let (mut store, _) =
-        Store::restore(loaded.rows, scheduled, finished).map_err(|error| damaged(&error))?;
+    let (mut store, _) = Store::restore(loaded.rows, scheduled, finished)
+        .map_err(|error| integrity_error(&error))?;
     while store.is_compacting() {
         store.compact_step(usize::MAX);
     }

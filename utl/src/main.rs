@@ -30,7 +30,7 @@ mod wal_replay;
 use std::process::ExitCode;
 
 use quorate_etcd_cli::cobra::completion::SHELLS;
-use quorate_etcd_cli::cobra::{Arguments, Command, Flag, Kind, Parsed, Program, Take};
+use quorate_etcd_cli::cobra::{Arguments, CliSpec, Command, Flag, Kind, Parsed, PositionalArgs};
 use quorate_proto::ETCD_VERSION;
 
 use crate::failure::{Exit, Failure};
@@ -42,9 +42,9 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 const NAME: &str = "quorateutl";
 
 /// What carries out a command.
-type Run = fn(&Arguments) -> Result<(), Failure>;
+type Handler = fn(&Arguments) -> Result<(), Failure>;
 
-static PROGRAM: Program<Run> = Program {
+static PROGRAM: CliSpec<Handler> = CliSpec {
     root: Command::group(
         NAME,
         "",
@@ -53,95 +53,95 @@ static PROGRAM: Program<Run> = Program {
                 "backup",
                 "Lists, verifies and restores automatic backups (not in etcdutl)",
                 &[
-                    Command::<Run>::new(
+                    Command::<Handler>::new(
                         "list",
                         " <directory | s3://bucket/prefix> [flags]",
                         "Lists the ranges of times and revisions that can be restored",
                         backup::list::run,
                     )
-                    .taking(Take::One)
-                    .with(backup::list::FLAGS),
-                    Command::<Run>::new(
+                    .with_positional(PositionalArgs::One)
+                    .with_flags(backup::list::FLAGS),
+                    Command::<Handler>::new(
                         "restore",
                         " <directory | s3://bucket/prefix> --data-dir {output dir} [flags]",
                         "Restores a revision or a point in time to a new data directory",
                         backup::restore::run,
                     )
-                    .taking(Take::One)
-                    .with(backup::restore::FLAGS),
-                    Command::<Run>::new(
+                    .with_positional(PositionalArgs::One)
+                    .with_flags(backup::restore::FLAGS),
+                    Command::<Handler>::new(
                         "verify",
                         " <directory | s3://bucket/prefix> [flags]",
                         "Verifies a backup by restoring it to a temporary directory",
                         backup::verify::run,
                     )
-                    .taking(Take::One)
-                    .with(backup::verify::FLAGS),
+                    .with_positional(PositionalArgs::One)
+                    .with_flags(backup::verify::FLAGS),
                 ],
             ),
-            Command::<Run>::new(
+            Command::<Handler>::new(
                 "completion",
                 " [bash|zsh|fish|powershell]",
                 "Generate completion script",
                 completion,
             )
-            .taking(Take::OneOf(SHELLS)),
-            Command::<Run>::new(
+            .with_positional(PositionalArgs::OneOf(SHELLS)),
+            Command::<Handler>::new(
                 "defrag",
                 " [flags]",
                 "Defragments the storage of the etcd",
                 defrag::run,
             )
-            .with(defrag::FLAGS),
-            Command::<Run>::new(
+            .with_flags(defrag::FLAGS),
+            Command::<Handler>::new(
                 "hashkv",
                 " <filename> [flags]",
                 "Prints the KV history hash of a given file",
                 hashkv::run,
             )
-            .taking(Take::One)
-            .with(hashkv::FLAGS),
-            Command::<Run>::new(
+            .with_positional(PositionalArgs::One)
+            .with_flags(hashkv::FLAGS),
+            Command::<Handler>::new(
                 "migrate",
                 " [flags]",
                 "Migrates schema of etcd data dir files to make them compatible with different etcd version",
                 migrate::run,
             )
-            .with(migrate::FLAGS),
-            Command::<Run>::new(
+            .with_flags(migrate::FLAGS),
+            Command::<Handler>::new(
                 "recover",
                 " --data-dir {data dir} [flags]",
                 "Creates a new single-member cluster after permanent quorum loss (not in etcdutl)",
                 recover::run,
             )
-            .with(recover::FLAGS),
-            Command::<Run>::new(
+            .with_flags(recover::FLAGS),
+            Command::<Handler>::new(
                 "sizing",
                 " --nodes {number} | --from {snapshot} [flags]",
                 "Estimates the memory, disk space and quota that a member needs (not in etcdutl)",
                 sizing::run,
             )
-            .with(sizing::FLAGS),
-            Command::<Run>::new(
+            .with_flags(sizing::FLAGS),
+            Command::<Handler>::new(
                 "skip-entry",
                 " --data-dir {data dir} --index {index} [flags]",
                 "Replaces a Raft log entry that this version cannot apply with a no-op (not in \
                  etcdutl)",
                 skip_entry::run,
             )
-            .with(skip_entry::FLAGS),
+            .with_flags(skip_entry::FLAGS),
             Command::group(
                 "snapshot",
                 "Manages etcd node snapshots",
                 &[
-                    Command::<Run>::new(
+                    Command::<Handler>::new(
                         "restore",
                         " <filename> --data-dir {output dir} [options] [flags]",
                         "Restores an etcd member snapshot to an etcd directory",
                         restore::run,
                     )
-                    .with(restore::FLAGS),
-                    Command::<Run>::new(
+                    .with_flags(restore::FLAGS),
+                    Command::<Handler>::new(
                         "status",
                         " <filename> [flags]",
                         "Gets backend snapshot status of a given file",
@@ -149,7 +149,7 @@ static PROGRAM: Program<Run> = Program {
                     ),
                 ],
             ),
-            Command::<Run>::new(
+            Command::<Handler>::new(
                 "version",
                 " [flags]",
                 "Prints the version of etcdutl",
@@ -190,11 +190,11 @@ fn version(_: &Arguments) -> Result<(), Failure> {
 }
 
 fn main() -> ExitCode {
-    let words: Vec<String> = std::env::args_os()
+    let raw_arguments: Vec<String> = std::env::args_os()
         .skip(1)
         .map(|word| word.to_string_lossy().into_owned())
         .collect();
-    match PROGRAM.parse(&words) {
+    match PROGRAM.parse(&raw_arguments) {
         Parsed::Help { usage, .. } => {
             output::write(&usage);
             ExitCode::SUCCESS

@@ -4,7 +4,7 @@
 
 use quorate_core::apply::entry;
 use quorate_core::disk::Disk as _;
-use quorate_core::offline::{self, Form, OfflineError};
+use quorate_core::offline::{self, OfflineError, StorageFormat};
 use quorate_core::wal;
 use quorate_etcd_cli::cobra::{Arguments, Flag, Kind};
 use quorate_proto::raftpb::EntryType;
@@ -23,7 +23,7 @@ pub(crate) const FLAGS: &[Flag] = &[
 struct Version(u64, u64);
 
 /// The first storage that says its version.
-const FIRST_TO_SAY: Version = Version(3, 6);
+const FIRST_WITH_STORAGE_VERSION: Version = Version(3, 6);
 const OLDEST: Version = Version(3, 5);
 const NEWEST: Version = Version(3, 7);
 
@@ -36,11 +36,11 @@ impl std::fmt::Display for Version {
 pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let target = parse_target(arguments.text("target-version"))?;
     let directory = arguments.text("data-dir");
-    let mut disk = files::take_directory(directory, files::timeout(arguments))?;
-    let form = offline::form(&mut disk).map_err(Failure::general)?;
-    let current = detect(&form)?;
+    let mut disk = files::lock_data_dir(directory, files::timeout(arguments))?;
+    let format = offline::storage_format(&mut disk).map_err(Failure::general)?;
+    let current = detect_version(&format)?;
     if current == target {
-        let version = log::text(format!("{}.{}", target.0, target.1));
+        let version = log::json_string(format!("{}.{}", target.0, target.1));
         log::line(
             "info",
             "storage version up-to-date",
@@ -50,10 +50,10 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     }
     // From 3.6 on the members bucket is the source of truth, so it must be right before the
     // upgrade.
-    if current < target && plan(current, target, None).is_ok() {
+    if current < target && check_migration(current, target, None).is_ok() {
         match reconcile_membership(&mut disk) {
             Err(error) if arguments.is_set("force") => {
-                let fields = [("error", log::text(error.to_string()))];
+                let fields = [("error", log::json_string(error.to_string()))];
                 log::line(
                     "warn",
                     "cannot verify the stored membership; continuing because of --force",
@@ -63,12 +63,12 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
             result => result.map_err(Failure::general)?,
         }
     }
-    let log_needs = newest_in_log(&disk)?;
-    let plan = plan(current, target, log_needs);
-    match plan {
+    let wal_version = version_required_by_wal(&disk)?;
+    let checked = check_migration(current, target, wal_version);
+    match checked {
         Ok(()) => {}
         Err(reason) if arguments.is_set("force") => {
-            let error = log::text(&reason);
+            let error = log::json_string(&reason);
             log::line(
                 "info",
                 "normal migrate failed, trying with force",
@@ -78,9 +78,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         Err(reason) => return Err(Failure::general(reason)),
     }
     let text = target.to_string();
-    let stored = (target >= FIRST_TO_SAY).then_some(text.as_str());
+    let stored = (target >= FIRST_WITH_STORAGE_VERSION).then_some(text.as_str());
     offline::set_storage_version(&mut disk, stored).map_err(Failure::general)?;
-    let version = [("new-storage-version", log::text(&text))];
+    let version = [("new-storage-version", log::json_string(&text))];
     log::line("info", "updated storage version", &version);
     Ok(())
 }
@@ -89,11 +89,11 @@ fn reconcile_membership(disk: &mut quorate_server::disk::MmapDisk) -> Result<(),
     let report = offline::reconcile_membership(disk, &wal::Options::default())?;
     let report = report.unwrap_or_default();
     for correction in &report.corrections {
-        let fields = [("correction", log::text(correction.to_string()))];
+        let fields = [("correction", log::json_string(correction.to_string()))];
         log::line("warn", "corrected the membership stored by etcd", &fields);
     }
     if !report.dropped_v2_keys.is_empty() {
-        let fields = [("keys", log::text(report.dropped_v2_keys.join(",")))];
+        let fields = [("keys", log::json_string(report.dropped_v2_keys.join(",")))];
         log::line("warn", "v2 API keys are not migrated", &fields);
     }
     Ok(())
@@ -123,9 +123,9 @@ fn parse_target(text: &str) -> Result<Version, Failure> {
     Ok(target)
 }
 
-fn detect(form: &Form) -> Result<Version, Failure> {
-    let Some(text) = &form.storage_version else {
-        if form.has_term {
+fn detect_version(format: &StorageFormat) -> Result<Version, Failure> {
+    let Some(text) = &format.storage_version else {
+        if format.has_term {
             return Ok(OLDEST);
         }
         log::line(
@@ -145,10 +145,14 @@ fn detect(form: &Form) -> Result<Version, Failure> {
 }
 
 /// Whether one can go from the one to the other, in etcd's words if not.
-fn plan(current: Version, target: Version, log_needs: Option<Version>) -> Result<(), String> {
-    let refused = |reason: String| Err(format!("cannot create migration plan: {reason}"));
+fn check_migration(
+    current: Version,
+    target: Version,
+    wal_version: Option<Version>,
+) -> Result<(), String> {
+    let reject = |reason: String| Err(format!("cannot create migration plan: {reason}"));
     if current.0 != target.0 {
-        return refused("changing major storage version is not supported".to_owned());
+        return reject("changing major storage version is not supported".to_owned());
     }
     let highest = current.max(target);
     if highest > NEWEST {
@@ -158,9 +162,9 @@ fn plan(current: Version, target: Version, log_needs: Option<Version>) -> Result
         } else {
             Version(NEWEST.0, NEWEST.1 + 1)
         };
-        return refused(format!("version \"{unknown}\" is not supported"));
+        return reject(format!("version \"{unknown}\" is not supported"));
     }
-    match log_needs {
+    match wal_version {
         Some(needed) if target < current && target < needed => Err(format!(
             "cannot downgrade storage, WAL contains newer entries, as the target version ({target}) is lower than the \
              version ({needed}) detected from WAL logs"
@@ -171,7 +175,9 @@ fn plan(current: Version, target: Version, log_needs: Option<Version>) -> Result
 
 /// The version of etcd that the log's entries need, as far as it is 3.6 or newer: no request that is in use needs
 /// more than 3.5; the one that is there to try this out says itself what it needs.
-fn newest_in_log(disk: &quorate_server::disk::MmapDisk) -> Result<Option<Version>, Failure> {
+fn version_required_by_wal(
+    disk: &quorate_server::disk::MmapDisk,
+) -> Result<Option<Version>, Failure> {
     let failed = |error: wal::WalError| Failure::general(format!("failed to read wal: {error}"));
     let options = wal::Options::default();
     if disk
@@ -214,7 +220,7 @@ mod tests {
     use super::*;
 
     /// What a log needs that holds this entry, committed, and perhaps a snapshot record after it.
-    fn needed_for(content: Vec<u8>, has_snapshot: bool) -> Option<Version> {
+    fn required_version(content: Vec<u8>, has_snapshot: bool) -> Option<Version> {
         let directory = tempfile::tempdir().unwrap();
         let disk = MmapDisk::open(directory.path()).unwrap();
         let metadata = Metadata {
@@ -247,23 +253,23 @@ mod tests {
         }
         log.sync().unwrap();
         drop(log);
-        newest_in_log(&disk).expect("it can be read")
+        version_required_by_wal(&disk).expect("it can be read")
     }
 
     #[test]
-    fn a_member_name_that_an_old_etcd_wrote_needs_no_version() {
+    fn v2_member_attributes_require_no_version() {
         let request = b"\x08\x4d\x12\x03PUT\x1a\x17/0/members/1/attributes";
-        assert_eq!(needed_for(request.to_vec(), false), None);
+        assert_eq!(required_version(request.to_vec(), false), None);
     }
 
     #[test]
     fn a_v2_write_needs_no_version() {
         let request = b"\x08\x4d\x12\x03PUT\x1a\x06/1/foo";
-        assert_eq!(needed_for(request.to_vec(), false), None);
+        assert_eq!(required_version(request.to_vec(), false), None);
     }
 
     #[test]
-    fn what_is_before_the_last_snapshot_record_needs_no_version() {
+    fn entries_before_the_last_snapshot_record_are_ignored() {
         let request = InternalRaftRequest {
             downgrade_version_test: Some(DowngradeVersionTestRequest {
                 ver: "3.7.0".into(),
@@ -271,7 +277,10 @@ mod tests {
             ..InternalRaftRequest::default()
         };
         let request = request.encode_to_vec();
-        assert_eq!(needed_for(request.clone(), false), Some(Version(3, 7)));
-        assert_eq!(needed_for(request, true), None);
+        assert_eq!(
+            required_version(request.clone(), false),
+            Some(Version(3, 7))
+        );
+        assert_eq!(required_version(request, true), None);
     }
 }

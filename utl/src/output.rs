@@ -24,24 +24,24 @@ pub(crate) struct Cell {
     /// The name in JSON.
     pub(crate) json: &'static str,
     /// The value for people.
-    pub(crate) shown: String,
+    pub(crate) display: String,
     /// The value for programs, as JSON.
     pub(crate) value: String,
 }
 
 impl Format {
     /// `--write-out`. etcdutl takes `protobuf`, and then has nothing to print in it.
-    pub(crate) fn named(name: &str) -> Result<Self, Failure> {
+    pub(crate) fn parse(name: &str) -> Result<Self, Failure> {
         match name {
             "simple" => Ok(Self::Simple),
             "fields" => Ok(Self::Fields),
             "json" => Ok(Self::Json),
             "table" => Ok(Self::Table),
             "protobuf" => Err(Failure::new(
-                Exit::Feature,
+                Exit::BadFeature,
                 "protobuf not supported as output format",
             )),
-            _ => Err(Failure::new(Exit::Feature, "unsupported output format")),
+            _ => Err(Failure::new(Exit::BadFeature, "unsupported output format")),
         }
     }
 
@@ -49,8 +49,8 @@ impl Format {
     pub(crate) fn print(self, cells: &[Cell]) {
         let text = match self {
             Self::Simple => {
-                let shown: Vec<_> = cells.iter().map(|cell| cell.shown.as_str()).collect();
-                shown.join(", ") + "\n"
+                let display: Vec<_> = cells.iter().map(|cell| cell.display.as_str()).collect();
+                display.join(", ") + "\n"
             }
             Self::Fields => cells
                 .iter()
@@ -65,7 +65,7 @@ impl Format {
             }
             Self::Table => {
                 let columns: Vec<_> = cells.iter().map(|cell| cell.column).collect();
-                let row = cells.iter().map(|cell| cell.shown.clone()).collect();
+                let row = cells.iter().map(|cell| cell.display.clone()).collect();
                 draw(&columns, &[row])
             }
         };

@@ -4,23 +4,23 @@ use std::io::{IsTerminal as _, Write as _, stderr};
 use std::time::{Duration, Instant};
 
 /// Work that is shorter says nothing.
-const PATIENCE: Duration = Duration::from_secs(2);
+const INITIAL_DELAY: Duration = Duration::from_secs(2);
 
 /// How often it is told to a file.
 const LINE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How often it is told to a person.
-const LOOK_INTERVAL: Duration = Duration::from_millis(200);
+const TERMINAL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// One piece of work, of which `total` is known.
 #[derive(Debug)]
 pub(crate) struct Progress {
-    what: &'static str,
+    label: &'static str,
     unit: Unit,
     done: u64,
     total: u64,
-    begun: Instant,
-    next: Instant,
+    started: Instant,
+    next_report: Instant,
     is_shown: bool,
     is_terminal: bool,
 }
@@ -33,43 +33,43 @@ pub(crate) enum Unit {
 }
 
 impl Progress {
-    pub(crate) fn begin(what: &'static str, unit: Unit, total: u64) -> Self {
-        let begun = Instant::now();
+    pub(crate) fn begin(label: &'static str, unit: Unit, total: u64) -> Self {
+        let started = Instant::now();
         Self {
-            what,
+            label,
             unit,
             done: 0,
             total,
-            begun,
-            next: begun + PATIENCE,
+            started,
+            next_report: started + INITIAL_DELAY,
             is_shown: false,
             is_terminal: stderr().is_terminal(),
         }
     }
 
     /// So much more is done.
-    pub(crate) fn add(&mut self, more: u64) {
-        self.done += more;
+    pub(crate) fn add(&mut self, amount: u64) {
+        self.done += amount;
         let now = Instant::now();
-        if now < self.next {
+        if now < self.next_report {
             return;
         }
-        let (begin, end, interval) = if self.is_terminal {
-            ("\r", "\x1b[K", LOOK_INTERVAL)
+        let (prefix, suffix, interval) = if self.is_terminal {
+            ("\r", "\x1b[K", TERMINAL_INTERVAL)
         } else {
             ("", "\n", LINE_INTERVAL)
         };
-        self.next = now + interval;
+        self.next_report = now + interval;
         self.is_shown = true;
-        let text = self.text(now.duration_since(self.begun));
+        let text = self.text(now.duration_since(self.started));
         // It may be closed.
-        let _ = write!(stderr(), "{begin}{text}{end}");
+        let _ = write!(stderr(), "{prefix}{text}{suffix}");
     }
 
-    fn text(&self, passed: Duration) -> String {
-        let share = (self.done * 100)
+    fn text(&self, elapsed: Duration) -> String {
+        let percent = (self.done * 100)
             .checked_div(self.total)
-            .map_or(100, |share| share.min(99));
+            .map_or(100, |percent| percent.min(99));
         let (done, total) = match self.unit {
             Unit::Bytes => (self.done >> 20, self.total >> 20),
             Unit::Entries => (self.done, self.total),
@@ -78,10 +78,10 @@ impl Progress {
             Unit::Bytes => "MiB",
             Unit::Entries => "entries",
         };
-        let what = self.what;
+        let label = self.label;
         format!(
-            "{what}: {share} % ({done} of {total} {unit}), {} s",
-            passed.as_secs()
+            "{label}: {percent} % ({done} of {total} {unit}), {} s",
+            elapsed.as_secs()
         )
     }
 }
@@ -99,14 +99,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_says_how_far_it_is() {
+    fn line_shows_percentage_and_elapsed_time() {
         let mut progress = Progress::begin("reading", Unit::Bytes, 10 << 20);
         progress.done = 5 << 20;
-        let passed = Duration::from_secs(7);
-        assert_eq!(progress.text(passed), "reading: 50 % (5 of 10 MiB), 7 s");
+        let elapsed = Duration::from_secs(7);
+        assert_eq!(progress.text(elapsed), "reading: 50 % (5 of 10 MiB), 7 s");
         progress = Progress::begin("applying", Unit::Entries, 0);
         assert_eq!(
-            progress.text(passed),
+            progress.text(elapsed),
             "applying: 100 % (0 of 0 entries), 7 s"
         );
     }

@@ -12,7 +12,7 @@ use std::thread::{Scope, ScopedJoinHandle};
 use bytes::Bytes;
 use quorate_core::checkpoint::MemberRecord;
 use quorate_core::member::member_id;
-use quorate_core::offline::{Backup, OfflineError, Overseer, Plan};
+use quorate_core::offline::{Backup, OfflineError, RestoreObserver, RestorePlan};
 use quorate_core::types::{MemberId, Revision};
 use quorate_core::wal::Metadata;
 use quorate_etcd_cli::cobra::{Arguments, Flag, Kind};
@@ -22,7 +22,7 @@ use sha2::{Digest as _, Sha256};
 
 use crate::destination::Destination;
 use crate::failure::Failure;
-use crate::status::damaged;
+use crate::status::integrity_error;
 use crate::wal_replay::{self, Replayed};
 use crate::{files, log};
 
@@ -32,7 +32,7 @@ const DIGEST_BYTES: usize = 32;
 const SECTOR_BYTES: usize = 512;
 
 /// How much is read at a time for the digest.
-const PIECE_BYTES: usize = 256 << 10;
+const DIGEST_CHUNK_BYTES: usize = 256 << 10;
 
 /// How much of the backup may be in memory.
 const RELEASE_BYTES: usize = 16 << 20;
@@ -135,22 +135,29 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         ));
     };
     check_bump(arguments)?;
-    let (members, own) = cluster(arguments).map_err(Failure::general)?;
-    let destination = Destination::free(arguments)?;
-    let mut fields = destination.fields(file);
+    let (members, identity) = initial_members(arguments).map_err(Failure::general)?;
+    let destination = Destination::from_arguments(arguments)?;
+    let mut fields = destination.log_fields(file);
     // Go's bbolt reserves that much; a map needs no more than the file here.
     let map_size = arguments.uint("initial-memory-map-size").to_string();
     fields.push(("initial-memory-map-size", map_size));
     log::line("info", "restoring snapshot", &fields);
 
-    let source = Source::open(file, arguments)?;
-    let revision = std::thread::scope(|threads| {
-        let mut reading = source.read(threads);
-        let restored = restore(&source, &mut reading, arguments, &destination, members, own);
+    let source = SnapshotFile::open(file, arguments)?;
+    let revision = std::thread::scope(|scope| {
+        let mut monitor = source.start_reading(scope);
+        let restored = restore(
+            &source,
+            &mut monitor,
+            arguments,
+            &destination,
+            members,
+            identity,
+        );
         // A bad digest says more than what it has led to.
-        let restored = reading.check_digest().and(restored);
+        let restored = monitor.wait_for_digest().and(restored);
         if restored.is_err() {
-            destination.clear();
+            destination.clean_up();
         }
         restored
     })?;
@@ -171,44 +178,45 @@ pub(crate) fn check_bump(arguments: &Arguments) -> Result<(), Failure> {
 
 /// Writes the data directory. Returns the revision of the restored data, before any bump.
 fn restore(
-    source: &Source,
-    reading: &mut Reading<'_, '_>,
+    source: &SnapshotFile,
+    monitor: &mut ReadMonitor<'_, '_>,
     arguments: &Arguments,
     destination: &Destination,
     members: Vec<MemberRecord>,
-    own: Metadata,
+    identity: Metadata,
 ) -> Result<Revision, Failure> {
-    let backup = Backup::open(source.image(), reading).map_err(|error| damaged(&error))?;
+    let backup =
+        Backup::open(source.database(), monitor).map_err(|error| integrity_error(&error))?;
     let replayed = replay_wal(source, &backup, arguments)?;
     let revision = match &replayed {
         Some(replayed) => replayed.state.revision(),
         None => backup
-            .store_revision(reading)
-            .map_err(|error| damaged(&error))?,
+            .store_revision(monitor)
+            .map_err(|error| integrity_error(&error))?,
     };
     let bumped = match arguments.uint("bump-revision") {
         0 => None,
-        bump => Some(bumped(revision, bump)?),
+        bump => Some(bump_revision(revision, bump)?),
     };
-    let mut plan = Plan {
+    let mut plan = RestorePlan {
         members,
-        own,
+        own: identity,
         log: destination.wal_options(),
         bumped,
     };
     match &replayed {
-        Some(replayed) => bind_to_state(&mut plan, replayed.state.fingerprint()),
+        Some(replayed) => derive_ids_from_state(&mut plan, replayed.state.fingerprint()),
         // A saved snapshot keeps etcdutl's IDs: there is one file, and it does not change.
         None if source.has_digest() => {}
-        None => bind_to_state(&mut plan, backup.fingerprint(revision)),
+        None => derive_ids_from_state(&mut plan, backup.fingerprint(revision)),
     }
     let disk = MmapDisk::open(&destination.data).map_err(Failure::general)?;
     let restored = match replayed {
-        Some(replayed) => replayed.state.restore(disk, &plan, reading),
-        None => backup.restore(disk, &plan, reading),
+        Some(replayed) => replayed.state.restore(disk, &plan, monitor),
+        None => backup.restore(disk, &plan, monitor),
     };
     restored.map_err(|error| match error {
-        OfflineError::Image(error) => damaged(&error),
+        OfflineError::Image(error) => integrity_error(&error),
         error => Failure::general(error),
     })?;
     Ok(revision)
@@ -217,7 +225,7 @@ fn restore(
 /// Replays the WAL on a file copied from a data directory, or warns that the file may be stale.
 /// A saved snapshot, which has a digest, is restored as it is.
 fn replay_wal(
-    source: &Source,
+    source: &SnapshotFile,
     backup: &Backup,
     arguments: &Arguments,
 ) -> Result<Option<Replayed>, Failure> {
@@ -229,7 +237,7 @@ fn replay_wal(
     };
     let warn_stale = |reason: String| {
         let message = "restoring a copied database without its WAL: recent writes may be missing";
-        log::line("warn", message, &[("reason", log::text(reason))]);
+        log::line("warn", message, &[("reason", log::json_string(reason))]);
         Ok(None)
     };
     let Some(directory) = directory else {
@@ -237,16 +245,19 @@ fn replay_wal(
             "found no WAL directory next to the file; specify one with --source-wal-dir".to_owned(),
         );
     };
-    let shown = directory.display().to_string();
-    match wal_replay::replay(source.image(), backup.last_entry(), &directory) {
+    let path = directory.display().to_string();
+    match wal_replay::replay(source.database(), backup.last_entry(), &directory) {
         Ok(replayed) => {
             let entries = replayed.as_ref().map_or(0, |replayed| replayed.entries);
-            let fields = [("path", log::text(shown)), ("entries", entries.to_string())];
+            let fields = [
+                ("path", log::json_string(path)),
+                ("entries", entries.to_string()),
+            ];
             log::line("info", "replayed the WAL on top of the database", &fields);
             Ok(replayed)
         }
         Err(error) => {
-            let reason = format!("cannot replay the WAL in {shown}: {error}");
+            let reason = format!("cannot replay the WAL in {path}: {error}");
             if given.is_empty() {
                 return warn_stale(reason);
             }
@@ -258,7 +269,7 @@ fn replay_wal(
 /// Makes the member IDs of a cluster of several depend on the restored state. Members restored to
 /// different states would hold different data at the same Raft index, and never converge. With
 /// different IDs they reject each other's messages.
-pub(crate) fn bind_to_state(plan: &mut Plan, fingerprint: u64) {
+pub(crate) fn derive_ids_from_state(plan: &mut RestorePlan, fingerprint: u64) {
     if plan.members.len() == 1 {
         return;
     }
@@ -271,15 +282,15 @@ pub(crate) fn bind_to_state(plan: &mut Plan, fingerprint: u64) {
         "info",
         "restore every member from the same data; a member with a different fingerprint cannot \
          join",
-        &[("fingerprint", log::text(format!("{fingerprint:x}")))],
+        &[("fingerprint", log::json_string(format!("{fingerprint:x}")))],
     );
 }
 
 /// Where the new cluster begins that is `bump` revisions ahead of the backup.
-pub(crate) fn bumped(latest: Revision, bump: u64) -> Result<Revision, Failure> {
+pub(crate) fn bump_revision(latest: Revision, bump: u64) -> Result<Revision, Failure> {
     let latest = latest.0;
-    let bumped = i64::try_from(bump).map(|bump| latest.checked_add(bump));
-    let Ok(Some(revision)) = bumped else {
+    let sum = i64::try_from(bump).map(|bump| latest.checked_add(bump));
+    let Ok(Some(revision)) = sum else {
         return Err(Failure::general(format!(
             "--bump-revision {bump} would exceed the largest possible revision"
         )));
@@ -299,7 +310,9 @@ pub(crate) fn bumped(latest: Revision, bump: u64) -> Result<Revision, Failure> {
 }
 
 /// The members of the new cluster, and the one that the directory is for; checked as a starting member checks them.
-pub(crate) fn cluster(arguments: &Arguments) -> Result<(Vec<MemberRecord>, Metadata), String> {
+pub(crate) fn initial_members(
+    arguments: &Arguments,
+) -> Result<(Vec<MemberRecord>, Metadata), String> {
     let Outcome::Run(mut config) = config::parse(&[], &[]) else {
         unreachable!("a member starts without any flag");
     };
@@ -312,90 +325,90 @@ pub(crate) fn cluster(arguments: &Arguments) -> Result<(Vec<MemberRecord>, Metad
     arguments
         .text("initial-cluster-token")
         .clone_into(&mut config.initial_cluster_token);
-    config.founders().map_err(|ConfigError(reason)| {
+    config.initial_members().map_err(|ConfigError(reason)| {
         let bare = reason.strip_prefix("error setting up initial cluster: ");
         bare.unwrap_or(&reason).to_owned()
     })
 }
 
 /// A backup's file.
-struct Source {
+struct SnapshotFile {
     file: File,
     mapped: Mapped,
     /// Without the digest behind it.
-    image_bytes: usize,
+    database_bytes: usize,
     /// The digest, if it is to be checked.
     digest: Option<Vec<u8>>,
 }
 
-impl Source {
+impl SnapshotFile {
     fn open(path: &str, arguments: &Arguments) -> Result<Self, Failure> {
-        let (file, mapped) = files::map_image(path, files::timeout(arguments))?;
-        let whole = mapped.bytes();
-        if whole.len() < DIGEST_BYTES {
+        let (file, mapped) = files::map_database(path, files::timeout(arguments))?;
+        let contents = mapped.bytes();
+        if contents.len() < DIGEST_BYTES {
             return Err(Failure::general(format!("seek {path}: invalid argument")));
         }
-        let has_digest = whole.len() % SECTOR_BYTES == DIGEST_BYTES;
+        let has_digest = contents.len() % SECTOR_BYTES == DIGEST_BYTES;
         let is_skipped = arguments.is_set("skip-hash-check");
         if !has_digest && !is_skipped {
             return Err(Failure::general(
                 "snapshot missing hash but --skip-hash-check=false",
             ));
         }
-        let image_bytes = if has_digest {
-            whole.len() - DIGEST_BYTES
+        let database_bytes = if has_digest {
+            contents.len() - DIGEST_BYTES
         } else {
-            whole.len()
+            contents.len()
         };
         Ok(Self {
             file,
             mapped,
-            image_bytes,
-            digest: (!is_skipped).then(|| whole[image_bytes..].to_vec()),
+            database_bytes,
+            digest: (!is_skipped).then(|| contents[database_bytes..].to_vec()),
         })
     }
 
-    fn image(&self) -> Bytes {
-        self.mapped.bytes().slice(..self.image_bytes)
+    fn database(&self) -> Bytes {
+        self.mapped.bytes().slice(..self.database_bytes)
     }
 
     fn has_digest(&self) -> bool {
-        self.image_bytes < self.mapped.bytes().len()
+        self.database_bytes < self.mapped.bytes().len()
     }
 
     /// Begins to read it.
-    fn read<'scope, 'env>(
+    fn start_reading<'scope, 'env>(
         &'env self,
-        threads: &'scope Scope<'scope, 'env>,
-    ) -> Reading<'scope, 'env> {
+        scope: &'scope Scope<'scope, 'env>,
+    ) -> ReadMonitor<'scope, 'env> {
         let digest = self.digest.as_ref();
-        let check = |digest: &'env Vec<u8>| threads.spawn(move || self.check_digest(digest));
-        Reading {
+        let check = |digest: &'env Vec<u8>| scope.spawn(move || self.check_digest(digest));
+        ReadMonitor {
             mapped: &self.mapped,
-            unreleased: 0,
-            digest: digest.map(check),
+            unreleased_bytes: 0,
+            digest_thread: digest.map(check),
             failure: None,
         }
     }
 
     /// Reads the file and not the map, so that what it has seen takes no memory.
     fn check_digest(&self, expected: &[u8]) -> Result<(), Failure> {
-        let mut sum = Sha256::new();
-        let mut piece = vec![0; PIECE_BYTES];
-        let mut at = 0;
-        while at < self.image_bytes {
-            let length = (self.image_bytes - at).min(PIECE_BYTES);
-            let read = self.file.read_exact_at(&mut piece[..length], at as u64);
+        let mut hasher = Sha256::new();
+        let mut chunk = vec![0; DIGEST_CHUNK_BYTES];
+        let mut offset = 0;
+        while offset < self.database_bytes {
+            let length = (self.database_bytes - offset).min(DIGEST_CHUNK_BYTES);
+            let read = self.file.read_exact_at(&mut chunk[..length], offset as u64);
             read.map_err(Failure::general)?;
-            sum.update(&piece[..length]);
-            at += length;
+            hasher.update(&chunk[..length]);
+            offset += length;
         }
-        let found = sum.finalize();
+        let found = hasher.finalize();
         if expected != &found[..] {
             return Err(Failure::general(format!(
                 "expected sha256 {}, got {}",
-                numbers(expected),
-                numbers(&found)
+                format_go_bytes(expected),
+                format_go_bytes(&found)
             )));
         }
         Ok(())
@@ -403,35 +416,35 @@ impl Source {
 }
 
 /// A backup that is being read.
-struct Reading<'scope, 'env> {
+struct ReadMonitor<'scope, 'env> {
     mapped: &'env Mapped,
     /// Bytes read since memory was given back.
-    unreleased: usize,
+    unreleased_bytes: usize,
     /// The thread that computes the digest.
-    digest: Option<ScopedJoinHandle<'scope, Result<(), Failure>>>,
+    digest_thread: Option<ScopedJoinHandle<'scope, Result<(), Failure>>>,
     /// What that came to, if it is bad.
     failure: Option<Failure>,
 }
 
-impl Reading<'_, '_> {
+impl ReadMonitor<'_, '_> {
     /// Waits for the digest; its failure is told once.
-    fn check_digest(&mut self) -> Result<(), Failure> {
+    fn wait_for_digest(&mut self) -> Result<(), Failure> {
         self.may_end();
         self.failure.take().map_or(Ok(()), Err)
     }
 }
 
-impl Overseer for Reading<'_, '_> {
+impl RestoreObserver for ReadMonitor<'_, '_> {
     fn on_read(&mut self, bytes: usize) {
-        self.unreleased += bytes;
-        if self.unreleased >= RELEASE_BYTES {
-            self.unreleased = 0;
+        self.unreleased_bytes += bytes;
+        if self.unreleased_bytes >= RELEASE_BYTES {
+            self.unreleased_bytes = 0;
             self.mapped.release();
         }
     }
 
     fn may_end(&mut self) -> bool {
-        if let Some(digest) = self.digest.take() {
+        if let Some(digest) = self.digest_thread.take() {
             let checked = digest.join().expect("to compute a digest cannot fail");
             self.failure = checked.err();
         }
@@ -440,7 +453,7 @@ impl Overseer for Reading<'_, '_> {
 }
 
 /// Bytes as Go prints a slice of them.
-fn numbers(bytes: &[u8]) -> String {
-    let numbers: Vec<String> = bytes.iter().map(u8::to_string).collect();
-    format!("[{}]", numbers.join(" "))
+fn format_go_bytes(bytes: &[u8]) -> String {
+    let values: Vec<String> = bytes.iter().map(u8::to_string).collect();
+    format!("[{}]", values.join(" "))
 }

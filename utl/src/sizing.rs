@@ -7,7 +7,7 @@ use std::fs::File;
 
 use quorate_core::disk::Content;
 use quorate_core::lease;
-use quorate_core::mvcc::{Store, UNPACKED_BYTES_MAX, View};
+use quorate_core::mvcc::{COMPRESSION_BACKLOG_BYTES_MAX, Store, View};
 use quorate_core::offline::Replay;
 use quorate_core::types::LeaseId;
 use quorate_etcd_cli::cobra::{Arguments, Flag, Kind};
@@ -19,17 +19,17 @@ use crate::output::{self, Cell, Format};
 use crate::progress::{Progress, Unit};
 
 /// What a member takes without data.
-const MEMBER_BYTES: u64 = 8 << 20;
+const BASE_MEMORY_BYTES: u64 = 8 << 20;
 
 /// Entries that a leader keeps for its followers.
-const LOG_BYTES: u64 = 16 << 20;
+const LOG_CACHE_BYTES: u64 = 16 << 20;
 
 /// Room for requests, answers, backups and watchers beside the data.
-const WORK_BYTES: u64 = 512 << 20;
+const HEADROOM_BYTES: u64 = 512 << 20;
 
 /// A file of the log, and how many there are beside those since the last checkpoint.
 const SEGMENT_BYTES: u64 = 64_000_000;
-const SEGMENTS: u64 = 3;
+const EXTRA_SEGMENTS: u64 = 3;
 
 /// A checkpoint is written when the log since the last one is as long as the data, but not before this.
 const CHECKPOINT_BYTES_MIN: u64 = 64 << 20;
@@ -38,7 +38,7 @@ const CHECKPOINT_BYTES_MIN: u64 = 64 << 20;
 const QUOTA_MIN: u64 = 2 << 30;
 
 /// Nodes of which all objects are made.
-const SAMPLE: u64 = 100;
+const SAMPLE_NODES: u64 = 100;
 
 const GIB: u64 = 1 << 30;
 
@@ -71,16 +71,16 @@ pub(crate) const FLAGS: &[Flag] = &[
 
 /// What data take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Taken {
+struct DataSize {
     /// In memory.
     memory: u64,
     /// Against the quota, which is the length of an image.
-    image: u64,
+    checkpoint: u64,
 }
 
 /// What a member needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Needed {
+struct Requirements {
     memory_used: u64,
     memory: u64,
     disk: u64,
@@ -88,8 +88,8 @@ struct Needed {
 }
 
 pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
-    let format = Format::named(arguments.text("write-out"))?;
-    let taken = match (arguments.text("from"), arguments.uint("nodes")) {
+    let format = Format::parse(arguments.text("write-out"))?;
+    let data_size = match (arguments.text("from"), arguments.uint("nodes")) {
         ("", 0) => {
             return Err(Failure::arguments("either --nodes or --from is required"));
         }
@@ -101,65 +101,72 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
                      --pods-per-node and 1048576 for --pod-bytes",
                 ));
             }
-            of_nodes(nodes, pods, pod_bytes)
+            measure_kubernetes(nodes, pods, pod_bytes)
         }
-        (file, 0) => of_snapshot(file)?,
+        (file, 0) => measure_snapshot(file)?,
         _ => {
             return Err(Failure::arguments(
                 "--nodes and --from cannot be used together",
             ));
         }
     };
-    let needed = Needed::of(taken);
+    let requirements = Requirements::estimate(data_size);
     if format == Format::Simple {
-        output::write(&needed.text(taken));
+        output::write(&requirements.text(data_size));
         return Ok(());
     }
     let cell = |column, field, json, bytes: u64| Cell {
         column,
         field,
         json,
-        shown: size(bytes),
+        display: size(bytes),
         value: bytes.to_string(),
     };
     format.print(&[
-        cell("DATA", "Data", "data", taken.image),
+        cell("DATA", "Data", "data", data_size.checkpoint),
         cell(
             "MEMORY USED",
             "MemoryUsed",
             "memoryUsed",
-            needed.memory_used,
+            requirements.memory_used,
         ),
-        cell("MEMORY", "Memory", "memory", needed.memory),
-        cell("DISK", "Disk", "disk", needed.disk),
-        cell("QUOTA", "Quota", "quota", needed.quota),
+        cell("MEMORY", "Memory", "memory", requirements.memory),
+        cell("DISK", "Disk", "disk", requirements.disk),
+        cell("QUOTA", "Quota", "quota", requirements.quota),
     ]);
     Ok(())
 }
 
-impl Needed {
-    fn of(taken: Taken) -> Self {
-        let memory_used = MEMBER_BYTES + taken.memory;
+impl Requirements {
+    fn estimate(data_size: DataSize) -> Self {
+        let memory_used = BASE_MEMORY_BYTES + data_size.memory;
         // The data may grow by half before the next look.
-        let grown = taken.image / 2 * 3;
+        let grown = data_size.checkpoint / 2 * 3;
         // After a burst of writes.
-        let unpacked = grown.min(UNPACKED_BYTES_MAX as u64);
+        let uncompressed = grown.min(COMPRESSION_BACKLOG_BYTES_MAX as u64);
         Self {
             memory_used,
-            memory: memory_used + LOG_BYTES + taken.memory / 2 + unpacked + WORK_BYTES,
+            memory: memory_used
+                + LOG_CACHE_BYTES
+                + data_size.memory / 2
+                + uncompressed
+                + HEADROOM_BYTES,
             // The image, the next one beside it, and the log.
-            disk: 2 * grown + grown.max(CHECKPOINT_BYTES_MIN) + SEGMENTS * SEGMENT_BYTES,
-            quota: (2 * taken.image).div_ceil(GIB).max(QUOTA_MIN / GIB) * GIB,
+            disk: 2 * grown + grown.max(CHECKPOINT_BYTES_MIN) + EXTRA_SEGMENTS * SEGMENT_BYTES,
+            quota: (2 * data_size.checkpoint)
+                .div_ceil(GIB)
+                .max(QUOTA_MIN / GIB)
+                * GIB,
         }
     }
 
-    fn text(&self, taken: Taken) -> String {
+    fn text(&self, data_size: DataSize) -> String {
         format!(
             "data:   {} (counts against the quota)\n\
              memory: {} in use; provision {} per member\n\
              disk:   {} per member\n\
              quota:  --quota-backend-bytes={}\n",
-            size(taken.image),
+            size(data_size.checkpoint),
             size(self.memory_used),
             size(self.memory),
             size(self.disk),
@@ -169,40 +176,41 @@ impl Needed {
 }
 
 /// The data of an image.
-fn of_snapshot(path: &str) -> Result<Taken, Failure> {
+fn measure_snapshot(path: &str) -> Result<DataSize, Failure> {
     let failed = |error: std::io::Error| Failure::general(format!("{path}: {error}"));
     let mapped = File::open(path)
         .and_then(|file| Mapped::new(&file))
         .map_err(failed)?;
-    let image = Content::new(mapped.bytes(), move || mapped.release());
-    let replay = Replay::begin(Some(image), lease::Config::default(), usize::MAX);
-    let replay = replay.map_err(|error| crate::status::damaged(&error))?;
-    Ok(Taken {
-        memory: packed_bytes(&replay.view()),
-        image: replay.size_bytes(),
+    let checkpoint = Content::new(mapped.bytes(), move || mapped.release());
+    let replay = Replay::begin(Some(checkpoint), lease::Config::default(), usize::MAX);
+    let replay = replay.map_err(|error| crate::status::integrity_error(&error))?;
+    Ok(DataSize {
+        memory: compressed_bytes(&replay.view()),
+        checkpoint: replay.size_bytes(),
     })
 }
 
 /// The objects of so many nodes, with the history that Kubernetes keeps for ten minutes.
-fn of_nodes(nodes: u64, pods: u64, pod_bytes: u64) -> Taken {
+fn measure_kubernetes(nodes: u64, pods: u64, pod_bytes: u64) -> DataSize {
     let mut store = Store::new();
     let empty = store.size_bytes();
-    let mut progress = Progress::begin("generating sample data", Unit::Entries, SAMPLE);
-    for node in 0..SAMPLE {
+    let mut progress = Progress::begin("generating sample data", Unit::Entries, SAMPLE_NODES);
+    for node in 0..SAMPLE_NODES {
         add_node(&mut store, node, pods, pod_bytes as usize);
         progress.add(1);
     }
-    let scaled = |bytes: u64| (u128::from(bytes) * u128::from(nodes) / u128::from(SAMPLE)) as u64;
-    Taken {
-        memory: scaled(packed_bytes(&store.view())),
-        image: empty + scaled(store.size_bytes() - empty),
+    let scaled =
+        |bytes: u64| (u128::from(bytes) * u128::from(nodes) / u128::from(SAMPLE_NODES)) as u64;
+    DataSize {
+        memory: scaled(compressed_bytes(&store.view())),
+        checkpoint: empty + scaled(store.size_bytes() - empty),
     }
 }
 
 fn add_node(store: &mut Store, node: u64, pods: u64, pod_bytes: usize) {
     let mut put = |key: String, bytes: usize, revisions: u64| {
         for revision in 0..revisions {
-            let value = object(&key, bytes, revision);
+            let value = sample_object(&key, bytes, revision);
             let mut txn = store.begin();
             txn.put(key.as_bytes(), &value, LeaseId(0));
             txn.end();
@@ -238,7 +246,7 @@ fn add_node(store: &mut Store, node: u64, pods: u64, pod_bytes: usize) {
 }
 
 /// Fields as objects have them: names that all share, and values that differ.
-fn object(key: &str, bytes: usize, revision: u64) -> Vec<u8> {
+fn sample_object(key: &str, bytes: usize, revision: u64) -> Vec<u8> {
     let mut text = format!("k8s\0{key}\n");
     let mut state = revision + 1;
     for byte in key.bytes() {
@@ -267,9 +275,9 @@ fn object(key: &str, bytes: usize, revision: u64) -> Vec<u8> {
 }
 
 /// What the data take once a member has packed them.
-fn packed_bytes(view: &View) -> u64 {
-    let mut packer = view.packer();
-    while packer.step() {}
+fn compressed_bytes(view: &View) -> u64 {
+    let mut compressor = view.compressor();
+    while compressor.step() {}
     view.memory_bytes() as u64
 }
 
@@ -278,39 +286,48 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_needed_follows_from_what_is_taken() {
-        let small = Needed::of(Taken {
+    fn requirements_scale_with_data_size() {
+        let small = Requirements::estimate(DataSize {
             memory: 1 << 20,
-            image: 1 << 20,
+            checkpoint: 1 << 20,
         });
         assert_eq!(small.quota, QUOTA_MIN);
-        assert!(small.disk > SEGMENTS * SEGMENT_BYTES);
-        let large = Needed::of(Taken {
+        assert!(small.disk > EXTRA_SEGMENTS * SEGMENT_BYTES);
+        let large = Requirements::estimate(DataSize {
             memory: 4 * GIB,
-            image: 3 * GIB,
+            checkpoint: 3 * GIB,
         });
         assert_eq!(large.quota, 6 * GIB);
         assert!(large.memory > large.memory_used && large.disk > 9 * GIB);
     }
 
     #[test]
-    fn data_that_pack_well_need_room_until_they_are_packed() {
-        let memory = |image| Needed::of(Taken { memory: 0, image }).memory;
-        assert_eq!(memory(30 * GIB) - memory(0), UNPACKED_BYTES_MAX as u64);
+    fn memory_includes_the_compression_backlog() {
+        let memory = |checkpoint| {
+            Requirements::estimate(DataSize {
+                memory: 0,
+                checkpoint,
+            })
+            .memory
+        };
+        assert_eq!(
+            memory(30 * GIB) - memory(0),
+            COMPRESSION_BACKLOG_BYTES_MAX as u64
+        );
     }
 
     #[test]
-    fn twice_the_nodes_take_twice_the_room() {
-        let [one, two] = [10, 20].map(|nodes| of_nodes(nodes, 3, 1_000));
-        let ratio = two.image as f64 / one.image as f64;
+    fn data_size_is_linear_in_node_count() {
+        let [one, two] = [10, 20].map(|nodes| measure_kubernetes(nodes, 3, 1_000));
+        let ratio = two.checkpoint as f64 / one.checkpoint as f64;
         assert!((1.8..2.2).contains(&ratio), "{one:?} {two:?}");
     }
 
     #[test]
-    fn an_object_has_its_length_and_differs_from_others() {
-        let one = object("/a", 5_000, 0);
+    fn sample_objects_are_distinct_and_have_the_requested_length() {
+        let one = sample_object("/a", 5_000, 0);
         assert_eq!(one.len(), 5_000);
-        assert_ne!(one, object("/a", 5_000, 1));
-        assert_ne!(one, object("/b", 5_000, 0));
+        assert_ne!(one, sample_object("/a", 5_000, 1));
+        assert_ne!(one, sample_object("/b", 5_000, 0));
     }
 }

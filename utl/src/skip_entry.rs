@@ -39,8 +39,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let index = arguments.uint("index");
     let directory = arguments.text("data-dir");
     files::stat(directory)?;
-    let mut disk = files::take_root(directory, files::timeout(arguments))?;
-    let options = files::log_options(arguments.text("wal-dir"))?;
+    let mut disk = files::lock_directory(directory, files::timeout(arguments))?;
+    let options = files::wal_options(arguments.text("wal-dir"))?;
     let recovered = wal::recover(disk.clone(), options.clone()).map_err(Failure::general)?;
     let found = recovered.entries.iter().find(|entry| entry.index == index);
     let mut found: Entry = found.cloned().ok_or_else(|| {
@@ -52,7 +52,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let content = Bytes::copy_from_slice(&found.payload());
     found.data = found.data.map(|_| content.clone());
     drop(recovered);
-    let place = [
+    let position = [
         ("index", found.index.to_string()),
         ("term", found.term.to_string()),
     ];
@@ -60,23 +60,23 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         log::line(
             "info",
             "the entry is already a no-op; nothing was changed",
-            &place,
+            &position,
         );
         return Ok(());
     }
-    let obstacle = match found.kind() {
-        Ok(EntryType::EntryNormal) => entry::obstacle(&content),
+    let reason = match found.kind() {
+        Ok(EntryType::EntryNormal) => entry::unsupported_reason(&content),
         _ => None,
     };
-    let Some(obstacle) = obstacle else {
+    let Some(reason) = reason else {
         return Err(Failure::general(format!(
             "refusing to skip the entry at index {index}, because this version can apply it; \
              nothing was changed"
         )));
     };
     wal::skip_entry(&mut disk, &options, &found).map_err(Failure::general)?;
-    let [index, term] = place;
-    let fields = [index, term, ("reason", log::text(obstacle))];
+    let [index, term] = position;
+    let fields = [index, term, ("reason", log::json_string(reason))];
     log::line("info", "replaced the entry with a no-op", &fields);
     Ok(())
 }

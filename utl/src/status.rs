@@ -15,51 +15,51 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         ));
     };
     files::stat(file)?;
-    let format = Format::named(arguments.text("write-out"))?;
-    let image = files::read_image(file, files::timeout(arguments))?;
-    let status = offline::status(image).map_err(|error| damaged(&error))?;
+    let format = Format::parse(arguments.text("write-out"))?;
+    let database = files::read_database(file, files::timeout(arguments))?;
+    let status = offline::status(database).map_err(|error| integrity_error(&error))?;
     format.print(&[
         Cell {
             column: "HASH",
             field: "Hash",
             json: "hash",
-            shown: format!("{:x}", status.hash),
+            display: format!("{:x}", status.hash),
             value: status.hash.to_string(),
         },
         Cell {
             column: "REVISION",
             field: "Revision",
             json: "revision",
-            shown: status.revision.to_string(),
+            display: status.revision.to_string(),
             value: status.revision.to_string(),
         },
         Cell {
             column: "TOTAL KEYS",
             field: "Keys",
             json: "totalKey",
-            shown: status.keys.to_string(),
+            display: status.keys.to_string(),
             value: status.keys.to_string(),
         },
         Cell {
             column: "TOTAL SIZE",
             field: "Size",
             json: "totalSize",
-            shown: size(status.bytes),
+            display: size(status.bytes),
             value: status.bytes.to_string(),
         },
         Cell {
             column: "VERSION",
             field: "Version",
             json: "version",
-            shown: status.version.clone(),
-            value: log::text(&status.version),
+            display: status.version.clone(),
+            value: log::json_string(&status.version),
         },
     ]);
     Ok(())
 }
 
 /// Damage in the words of etcdutl, which counts; the first one is enough to refuse a backup.
-pub(crate) fn damaged(error: &impl std::fmt::Display) -> Failure {
+pub(crate) fn integrity_error(error: &impl std::fmt::Display) -> Failure {
     Failure::general(format!(
         "snapshot file integrity check failed. 1 errors found.\n{error}"
     ))

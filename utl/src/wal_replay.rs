@@ -29,17 +29,17 @@ pub(crate) struct Replayed {
 /// directory, or `wal` in the same directory.
 pub(crate) fn find(checkpoint: &str) -> Option<PathBuf> {
     // As given first, because `snap` may be a link to another volume.
-    let spellings = [
+    let paths = [
         std::path::absolute(checkpoint).ok(),
         files::resolve(checkpoint).ok(),
     ];
-    spellings
+    paths
         .into_iter()
         .flatten()
-        .find_map(|path| next_to(&path))
+        .find_map(|path| find_adjacent_wal(&path))
 }
 
-fn next_to(checkpoint: &Path) -> Option<PathBuf> {
+fn find_adjacent_wal(checkpoint: &Path) -> Option<PathBuf> {
     let directory = checkpoint.parent().filter(|_| checkpoint.ends_with("db"))?;
     let member = directory.parent().filter(|_| directory.ends_with("snap"));
     let mut candidates = member
@@ -66,7 +66,7 @@ pub(crate) fn replay(
             .to_owned(),
         ..wal::Options::default()
     };
-    let mut found = wal::recover(DryRun::new(Segments), options)?;
+    let mut found = wal::recover(DryRun::new(ReadOnlySegments), options)?;
     let at_checkpoint = found.wal.read_entries(index, index, u64::MAX)?;
     let mut terms = at_checkpoint.iter().map(|entry| Term(entry.term));
     // etcd 3.4 does not record the term in its database.
@@ -111,12 +111,12 @@ pub(crate) fn replay(
 }
 
 /// Opens WAL segments for reading only, and takes no lock.
-struct Segments;
+struct ReadOnlySegments;
 
-impl ReadDisk for Segments {
+impl ReadDisk for ReadOnlySegments {
     fn names(&self, directory: &str) -> Result<Vec<String>, DiskError> {
         let segments = files::segments(Path::new(directory));
-        let segments = segments.map_err(|error| failed("list", directory, &error))?;
+        let segments = segments.map_err(|error| disk_error("list", directory, &error))?;
         let names = segments
             .iter()
             .filter_map(|path| path.file_name()?.to_str());
@@ -125,12 +125,12 @@ impl ReadDisk for Segments {
 
     fn read(&mut self, path: &str) -> Result<Content, DiskError> {
         let mapped = File::open(path).and_then(|file| Mapped::new(&file));
-        let mapped = mapped.map_err(|error| failed("open", path, &error))?;
+        let mapped = mapped.map_err(|error| disk_error("open", path, &error))?;
         Ok(Content::from(mapped.bytes()))
     }
 }
 
-fn failed(operation: &'static str, path: &str, error: &io::Error) -> DiskError {
+fn disk_error(operation: &'static str, path: &str, error: &io::Error) -> DiskError {
     DiskError {
         operation,
         path: path.to_owned(),
@@ -138,6 +138,6 @@ fn failed(operation: &'static str, path: &str, error: &io::Error) -> DiskError {
             ErrorKind::NotFound => DiskErrorKind::NotFound,
             _ => DiskErrorKind::Failed,
         },
-        message: files::words(error),
+        message: files::go_error_text(error),
     }
 }

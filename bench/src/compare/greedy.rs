@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use hdrhistogram::Histogram;
-use quorate_sim_real::patience::until;
+use quorate_sim_real::retry::until;
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tempfile::TempDir;
@@ -24,25 +24,29 @@ use tempfile::TempDir;
 use super::load::drive;
 use super::raw;
 use super::report::median;
-use super::work::Work;
+use super::workload::Workload;
 use crate::cluster::Cluster;
-use crate::cores::{go_at_once, go_first, stay_on};
-use crate::http2::{Connection, What};
+use crate::http2::{Connection, EventKind};
+use crate::scheduling::{pin_to_core, raise_priority, set_realtime_priority};
 
 /// Ordinary clients.
 const CLIENTS: u64 = 8;
 
 /// An ordinary client makes one call in each such time, at any moment of it.
-const PACE: Duration = Duration::from_millis(10);
+const REQUEST_INTERVAL: Duration = Duration::from_millis(10);
 
 /// In the store.
 const KEYS: u64 = 10_000;
 
 /// What the greedy client asks for, one kind at a time.
-const WORKS: [Work; 3] = [Work::Put, Work::LinearizableGet, Work::Range(100)];
+const GREEDY_WORKLOADS: [Workload; 3] = [
+    Workload::Put,
+    Workload::LinearizableGet,
+    Workload::Range(100),
+];
 
 /// The greedy client makes no more calls while so many times as many as it makes at once are not answered.
-const BEHIND_MAX: usize = 20;
+const BURSTS_IN_FLIGHT_MAX: usize = 20;
 
 /// Which servers, and how greedy.
 #[derive(Args)]
@@ -86,24 +90,24 @@ struct Server {
 /// The 99th percentiles of ordinary calls without and with the greedy client, in milliseconds, and what that one got.
 #[derive(Clone, Copy)]
 struct Round {
-    alone: f64,
-    beside: f64,
-    greedy_calls: f64,
+    p99_alone_ms: f64,
+    p99_contended_ms: f64,
+    greedy_per_second: f64,
 }
 
 /// Measures and prints.
 pub(crate) async fn run(options: &Options) -> Result<bool, String> {
     // The servers are started from here, and stay on this core, too.
-    stay_on(options.server_core)?;
+    pin_to_core(options.server_core)?;
     let directory = TempDir::new().map_err(|error| error.to_string())?;
     let mut servers = Vec::new();
     for binary in std::iter::once(&options.server).chain(&options.beside) {
         servers.push(Server::start(binary, directory.path(), &options.extra).await?);
     }
-    stay_on(options.client_core)?;
-    go_first();
+    pin_to_core(options.client_core)?;
+    raise_priority();
     println!("  greedy workload      server     p99 ms without/with       ratio  greedy req/s");
-    for work in WORKS {
+    for work in GREEDY_WORKLOADS {
         let mut rounds: Vec<_> = servers.iter().map(|_| Vec::new()).collect();
         for _ in 0..options.rounds {
             for (number, rounds) in rounds.iter_mut().enumerate() {
@@ -116,14 +120,17 @@ pub(crate) async fn run(options: &Options) -> Result<bool, String> {
             }
         }
         for (server, rounds) in servers.iter().zip(&rounds) {
-            let of = |part: fn(&Round) -> f64| median(rounds.iter().map(part).collect());
-            let (alone, beside) = (of(|round| round.alone), of(|round| round.beside));
+            let median_of = |part: fn(&Round) -> f64| median(rounds.iter().map(part).collect());
+            let (alone, contended) = (
+                median_of(|round| round.p99_alone_ms),
+                median_of(|round| round.p99_contended_ms),
+            );
             println!(
-                "  {:<20} {:<10} {alone:>9.2} {beside:>9.2} {:>11.2} {:>13.0}",
+                "  {:<20} {:<10} {alone:>9.2} {contended:>9.2} {:>11.2} {:>13.0}",
                 work.name(),
                 server.name,
-                beside / alone,
-                of(|round| round.greedy_calls)
+                contended / alone,
+                median_of(|round| round.greedy_per_second)
             );
         }
     }
@@ -133,14 +140,14 @@ pub(crate) async fn run(options: &Options) -> Result<bool, String> {
 impl Server {
     async fn start(binary: &Path, directory: &Path, extra: &[String]) -> Result<Self, String> {
         let name = binary.file_name().unwrap_or_default().to_string_lossy();
-        let own = directory.join(name.as_ref());
-        std::fs::create_dir_all(&own).map_err(|error| error.to_string())?;
-        let mut cluster = Cluster::new(binary, &own, 1, extra)?;
+        let server_directory = directory.join(name.as_ref());
+        std::fs::create_dir_all(&server_directory).map_err(|error| error.to_string())?;
+        let mut cluster = Cluster::new(binary, &server_directory, 1, extra)?;
         cluster.start(0)?;
         let url = cluster.client_urls().remove(0);
         let address = url.trim_start_matches("http://").to_owned();
-        let soon = || Instant::now() + Duration::from_secs(60);
-        let fill = async || drive(&address, Work::Fill, 1, KEYS, 64, soon()).map(drop);
+        let deadline = || Instant::now() + Duration::from_secs(60);
+        let fill = async || drive(&address, Workload::Fill, 1, KEYS, 64, deadline()).map(drop);
         until("waiting for the server to accept writes", fill).await?;
         Ok(Self {
             name: name.into_owned(),
@@ -149,117 +156,124 @@ impl Server {
         })
     }
 
-    fn round(&self, options: &Options, work: Work) -> Result<Round, String> {
+    fn round(&self, options: &Options, work: Workload) -> Result<Round, String> {
         let time = Duration::from_millis(options.milliseconds);
-        let alone = self.ordinary(Instant::now() + time)?;
+        let alone = self.normal_clients_p99_ms(Instant::now() + time)?;
         let end = Instant::now() + time;
-        let (beside, calls) = thread::scope(|scope| {
+        let (contended, calls) = thread::scope(|scope| {
             let greedy = scope.spawn(|| match options.in_flight {
-                Some(open) => {
+                Some(in_flight) => {
                     let mut requests = work.requests(CLIENTS, 1, KEYS);
                     let address = &self.address;
-                    raw::run(address, work.path(), open, end, u64::MAX, &mut requests)
-                        .map(|seen| seen.answered)
+                    raw::run(
+                        address,
+                        work.path(),
+                        in_flight,
+                        end,
+                        u64::MAX,
+                        &mut requests,
+                    )
+                    .map(|stats| stats.succeeded)
                 }
-                None => call_in_bursts(&self.address, work, options.times, end),
+                None => run_greedy_client(&self.address, work, options.times, end),
             });
-            let beside = self.ordinary(end);
-            (beside, greedy.join().expect("no panic"))
+            let contended = self.normal_clients_p99_ms(end);
+            (contended, greedy.join().expect("no panic"))
         });
         let calls = calls.map_err(|error| error.to_string())?;
         Ok(Round {
-            alone,
-            beside: beside?,
-            greedy_calls: calls as f64 / time.as_secs_f64(),
+            p99_alone_ms: alone,
+            p99_contended_ms: contended?,
+            greedy_per_second: calls as f64 / time.as_secs_f64(),
         })
     }
 
     /// What the ordinary clients see until then: the 99th percentile of all their calls.
-    fn ordinary(&self, end: Instant) -> Result<f64, String> {
-        let seen: Vec<_> = thread::scope(|scope| {
+    fn normal_clients_p99_ms(&self, end: Instant) -> Result<f64, String> {
+        let latency: Vec<_> = thread::scope(|scope| {
             let clients = (0..CLIENTS).map(|number| {
                 scope.spawn(move || {
-                    go_at_once();
-                    call_now_and_then(&self.address, number, end)
+                    set_realtime_priority();
+                    run_normal_client(&self.address, number, end)
                 })
             });
             let clients: Vec<_> = clients.collect();
             let ended = clients.into_iter().map(|client| client.join());
-            ended.map(|seen| seen.expect("no panic")).collect()
+            ended.map(|latency| latency.expect("no panic")).collect()
         });
         let mut sum = Histogram::new_with_bounds(1, 60_000_000, 3).expect("legal bounds");
-        for seen in seen {
-            let seen = seen.map_err(|error| error.to_string())?;
-            sum.add(seen).expect("equal bounds");
+        for latency in latency {
+            let latency = latency.map_err(|error| error.to_string())?;
+            sum.add(latency).expect("equal bounds");
         }
         Ok(sum.value_at_quantile(0.99) as f64 / 1_000.0)
     }
 }
 
 /// An ordinary client: puts and gets by turns. Gives the microseconds that they took.
-fn call_now_and_then(address: &str, number: u64, end: Instant) -> io::Result<Histogram<u64>> {
+fn run_normal_client(address: &str, number: u64, end: Instant) -> io::Result<Histogram<u64>> {
     let mut connection = Connection::open(address, false)?;
-    let works = [Work::Put, Work::LinearizableGet];
+    let works = [Workload::Put, Workload::LinearizableGet];
     let mut works = works.map(|work| {
         let method = connection.method(work.path(), &[]);
         (method, work.requests(number, CLIENTS, KEYS))
     });
-    let mut seen = Histogram::new_with_bounds(1, 60_000_000, 3).expect("legal bounds");
+    let mut latency = Histogram::new_with_bounds(1, 60_000_000, 3).expect("legal bounds");
     let mut events = Vec::new();
     let mut random = SmallRng::seed_from_u64(number);
     let mut due = Instant::now();
     while due < end {
         // In step with the greedy client it would meet every burst, or none.
-        let moment = due + PACE.mul_f64(random.random());
+        let moment = due + REQUEST_INTERVAL.mul_f64(random.random());
         thread::sleep(moment.saturating_duration_since(Instant::now()));
         works.reverse();
         let (method, request) = &mut works[0];
-        let began = Instant::now();
+        let started = Instant::now();
         let stream = connection.call(method, request);
-        let (mut is_answered, mut has_ended) = (false, false);
+        let (mut has_response, mut has_ended) = (false, false);
         while !has_ended {
-            connection.turn(None, &mut events)?;
+            connection.exchange(None, &mut events)?;
             for event in events.drain(..).filter(|event| event.stream == stream) {
-                match event.what {
-                    What::Message(_) => is_answered = true,
-                    What::End => has_ended = true,
+                match event.kind {
+                    EventKind::Message(_) => has_response = true,
+                    EventKind::End => has_ended = true,
                 }
             }
         }
-        if !is_answered {
+        if !has_response {
             return Err(io::Error::other(
                 "the server rejected a request from a normal client",
             ));
         }
-        let took = began.elapsed().as_micros();
-        seen.saturating_record(u64::try_from(took).expect("a short wait").max(1));
-        due = Instant::now().max(due + PACE);
+        let took = started.elapsed().as_micros();
+        latency.saturating_record(u64::try_from(took).expect("a short wait").max(1));
+        due = Instant::now().max(due + REQUEST_INTERVAL);
     }
-    Ok(seen)
+    Ok(latency)
 }
 
 /// The greedy client. Gives how many of its calls were answered.
-fn call_in_bursts(address: &str, work: Work, times: usize, end: Instant) -> io::Result<u64> {
+fn run_greedy_client(address: &str, work: Workload, times: usize, end: Instant) -> io::Result<u64> {
     let mut connection = Connection::open(address, false)?;
     let method = connection.method(work.path(), &[]);
     let mut request = work.requests(CLIENTS, 1, KEYS);
     let mut events = Vec::new();
-    let (mut open, mut ended) = (0, 0);
+    let (mut in_flight, mut ended) = (0, 0);
     let mut due = Instant::now();
-    while due < end || open > 0 {
+    while due < end || in_flight > 0 {
         if due < end && Instant::now() >= due {
-            due += PACE;
-            if open < BEHIND_MAX * times {
+            due += REQUEST_INTERVAL;
+            if in_flight < BURSTS_IN_FLIGHT_MAX * times {
                 (0..times).for_each(|_| _ = connection.call(&method, &mut request));
-                open += times;
+                in_flight += times;
             }
         }
         let next = (due < end).then_some(due);
-        connection.turn(next, &mut events)?;
+        connection.exchange(next, &mut events)?;
         let events = events.drain(..);
-        let done = events.filter(|event| matches!(event.what, What::End));
+        let done = events.filter(|event| matches!(event.kind, EventKind::End));
         let done = done.count();
-        open -= done;
+        in_flight -= done;
         ended += done as u64;
     }
     Ok(ended)

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use hdrhistogram::Histogram;
 use tokio::net::TcpStream;
 
-use crate::tls::shake_hands;
+use crate::tls::handshake;
 
 /// Connections at a time.
 const CONNECTIONS: usize = 4;
@@ -20,9 +20,9 @@ pub(super) async fn run(server: SocketAddr, duration: Duration) -> Result<Histog
     let tasks = [(); CONNECTIONS].map(|()| tokio::spawn(repeat(server, until)));
     let mut latency = Histogram::new_with_bounds(1, 60_000_000, 3).expect("legal bounds");
     for task in tasks {
-        let seen = task.await.map_err(|error| error.to_string())?;
-        let seen = seen.map_err(|error| format!("TLS at {server}: {error}"))?;
-        latency.add(seen).expect("equal bounds");
+        let histogram = task.await.map_err(|error| error.to_string())?;
+        let histogram = histogram.map_err(|error| format!("TLS at {server}: {error}"))?;
+        latency.add(histogram).expect("equal bounds");
     }
     Ok(latency)
 }
@@ -30,13 +30,13 @@ pub(super) async fn run(server: SocketAddr, duration: Duration) -> Result<Histog
 async fn repeat(server: SocketAddr, until: Instant) -> io::Result<Histogram<u64>> {
     let mut latency = Histogram::new_with_bounds(1, 60_000_000, 3).expect("legal bounds");
     loop {
-        let began = Instant::now();
-        if began >= until {
+        let started = Instant::now();
+        if started >= until {
             return Ok(latency);
         }
         let stream = TcpStream::connect(server).await?;
         stream.set_nodelay(true)?;
-        shake_hands(stream).await?;
-        latency.saturating_record(began.elapsed().as_micros() as u64);
+        handshake(stream).await?;
+        latency.saturating_record(started.elapsed().as_micros() as u64);
     }
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use clap::{Args, ValueEnum};
 use hdrhistogram::Histogram;
 
-use super::work::{self, Work};
+use super::workload::{self, Workload};
 use super::{figures_of, process, raw};
 
 /// One kind of load on a server that runs already.
@@ -46,53 +46,57 @@ enum Kind {
 }
 
 impl Kind {
-    fn work(self) -> Work {
+    fn work(self) -> Workload {
         match self {
-            Self::Fill => Work::Fill,
-            Self::Put => Work::Put,
-            Self::Get => Work::LinearizableGet,
-            Self::SerializableGet => Work::SerializableGet,
-            Self::Range => Work::Range(100),
+            Self::Fill => Workload::Fill,
+            Self::Put => Workload::Put,
+            Self::Get => Workload::LinearizableGet,
+            Self::SerializableGet => Workload::SerializableGet,
+            Self::Range => Workload::Range(100),
         }
     }
 }
 
 /// Loads a server and prints what it took.
 pub(crate) fn run(options: &Options) -> Result<bool, String> {
-    let began = Instant::now();
+    let started = Instant::now();
     let work = options.work.work();
     let until = match work {
-        Work::Fill => began + Duration::from_secs(3600),
-        _ => began + Duration::from_secs(options.seconds),
+        Workload::Fill => started + Duration::from_secs(3600),
+        _ => started + Duration::from_secs(options.seconds),
     };
     let connections = options.connections.min(options.in_flight);
-    let each =
+    let per_connection =
         usize::try_from(options.in_flight / connections).map_err(|error| error.to_string())?;
     let cpu = options.process.map_or(0.0, process::cpu_seconds);
-    let seen = drive(
+    let histogram = drive(
         &options.address,
         work,
         connections,
         options.keys,
-        each,
+        per_connection,
         until,
     )?;
     let cpu = options.process.map_or(0.0, process::cpu_seconds) - cpu;
     let duration = match work {
-        Work::Fill => began.elapsed(),
+        Workload::Fill => started.elapsed(),
         _ => Duration::from_secs(options.seconds),
     };
-    println!("{}: {:?}", work.name(), figures_of(&seen, duration, cpu));
+    println!(
+        "{}: {:?}",
+        work.name(),
+        figures_of(&histogram, duration, cpu)
+    );
     for quantile in [0.9, 0.999, 1.0] {
-        let latency = seen.value_at_quantile(quantile) as f64 / 1000.0;
+        let latency = histogram.value_at_quantile(quantile) as f64 / 1000.0;
         println!("    p{:.1} latency: {latency:.2} ms", quantile * 100.0);
     }
     if let Some(process) = options.process {
-        let (all, own) = process::resident_bytes(process);
+        let (all, anonymous) = process::resident_bytes(process);
         println!(
             "    resident memory: {:.1} MB ({:.1} MB without mapped files)",
             all as f64 / 1e6,
-            own as f64 / 1e6
+            anonymous as f64 / 1e6
         );
     }
     Ok(true)
@@ -101,7 +105,7 @@ pub(crate) fn run(options: &Options) -> Result<bool, String> {
 /// Loads a server; the answer holds microseconds. A refused request is an error.
 pub(super) fn drive(
     address: &str,
-    work: Work,
+    work: Workload,
     connections: u64,
     keys: u64,
     in_flight: usize,
@@ -112,7 +116,7 @@ pub(super) fn drive(
             .map(|number| {
                 let mut requests = work.requests(number, connections, keys);
                 let count = match work {
-                    Work::Fill => work::fill_requests(keys, connections, number),
+                    Workload::Fill => workload::fill_request_count(keys, connections, number),
                     _ => u64::MAX,
                 };
                 scope.spawn(move || {
@@ -126,16 +130,16 @@ pub(super) fn drive(
             .collect()
     });
     let mut latency = Histogram::new_with_bounds(1, 60_000_000, 3).expect("legal bounds");
-    for seen in results {
-        let seen = seen.map_err(|error| error.to_string())?;
-        if seen.refused > 0 {
+    for stats in results {
+        let stats = stats.map_err(|error| error.to_string())?;
+        if stats.rejected > 0 {
             return Err(format!(
                 "the server rejected {} of {} requests",
-                seen.refused,
-                seen.answered + seen.refused
+                stats.rejected,
+                stats.succeeded + stats.rejected
             ));
         }
-        latency.add(seen.latency).expect("equal bounds");
+        latency.add(stats.latency).expect("equal bounds");
     }
     Ok(latency)
 }

@@ -7,12 +7,12 @@
 pub(crate) mod greedy;
 mod handshakes;
 pub(crate) mod load;
-mod ordinary;
 pub(crate) mod process;
 mod raw;
 mod report;
+mod tonic_client;
 pub(crate) mod upkeep;
-mod work;
+mod workload;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -26,7 +26,7 @@ use quorate_proto::etcdserverpb as pb;
 
 use crate::cluster::Cluster;
 use report::Row;
-use work::Work;
+use workload::Workload;
 
 /// What to measure.
 #[derive(Args)]
@@ -61,7 +61,7 @@ pub(crate) struct Options {
 }
 
 /// A server under measurement.
-struct Subject {
+struct ServerUnderTest {
     name: &'static str,
     cluster: Cluster,
     /// Where the first member speaks TLS.
@@ -84,7 +84,7 @@ pub(crate) async fn run(options: &Options) -> Result<bool, String> {
     let outcome = measure_all(options, &directory).await;
     let _ = std::fs::remove_dir_all(&directory);
     let rows = outcome?;
-    report::store(
+    report::write_report(
         &options.output,
         &format!("compare-{}", options.members),
         &rows,
@@ -105,41 +105,42 @@ async fn measure_all(options: &Options, directory: &Path) -> Result<Vec<Row>, St
         false,
     ));
     rows.push(memory("resident memory after loading", &ours, &etcd));
-    for work in [Work::LinearizableGet, Work::SerializableGet] {
+    for work in [Workload::LinearizableGet, Workload::SerializableGet] {
         compare(options, &ours, &etcd, work, 256, &mut rows).await?;
     }
-    compare_ordinary(options, &ours, &etcd, Work::LinearizableGet, &mut rows).await?;
-    compare(options, &ours, &etcd, Work::Range(100), 64, &mut rows).await?;
-    compare(options, &ours, &etcd, Work::Range(10_000), 4, &mut rows).await?;
+    compare_tonic(options, &ours, &etcd, Workload::LinearizableGet, &mut rows).await?;
+    compare(options, &ours, &etcd, Workload::Range(100), 64, &mut rows).await?;
+    compare(options, &ours, &etcd, Workload::Range(10_000), 4, &mut rows).await?;
     rows.push(memory("resident memory after reads", &ours, &etcd));
     let mut restarts = [Vec::new(), Vec::new()];
     for _ in 0..options.rounds {
-        for (of, subject) in restarts.iter_mut().zip([&mut ours, &mut etcd]) {
-            of.push(restart(subject).await?);
+        for (samples, server) in restarts.iter_mut().zip([&mut ours, &mut etcd]) {
+            samples.push(restart(server).await?);
         }
     }
-    let what = "restart to first linearizable read".into();
-    rows.push(Row::of_rounds(what, "s", restarts, false));
+    let label = "restart to first linearizable read".into();
+    rows.push(Row::from_rounds(label, "s", restarts, false));
     for in_flight in [1, 64, 256, 1000] {
-        compare(options, &ours, &etcd, Work::Put, in_flight, &mut rows).await?;
+        compare(options, &ours, &etcd, Workload::Put, in_flight, &mut rows).await?;
     }
-    compare_ordinary(options, &ours, &etcd, Work::Put, &mut rows).await?;
-    let shake_hands =
-        async |subject: &Subject, duration| handshakes::run(subject.tls_address, duration).await;
+    compare_tonic(options, &ours, &etcd, Workload::Put, &mut rows).await?;
+    let run_handshakes = async |server: &ServerUnderTest, duration| {
+        handshakes::run(server.tls_address, duration).await
+    };
     compare_tasks(
         options,
         &ours,
         &etcd,
         "TLS handshakes",
-        shake_hands,
+        run_handshakes,
         &mut rows,
     )
     .await?;
     Ok(rows)
 }
 
-fn row(what: String, unit: &'static str, ours: f64, etcd: f64, more_is_better: bool) -> Row {
-    Row::of_rounds(what, unit, [vec![ours], vec![etcd]], more_is_better)
+fn row(label: String, unit: &'static str, ours: f64, etcd: f64, more_is_better: bool) -> Row {
+    Row::from_rounds(label, unit, [vec![ours], vec![etcd]], more_is_better)
 }
 
 async fn start(
@@ -147,47 +148,48 @@ async fn start(
     binary: &Path,
     directory: &Path,
     members: usize,
-) -> Result<Subject, String> {
-    let own = directory.join(name);
-    std::fs::create_dir_all(&own).map_err(|error| format!("{}: {error}", own.display()))?;
+) -> Result<ServerUnderTest, String> {
+    let server_directory = directory.join(name);
+    std::fs::create_dir_all(&server_directory)
+        .map_err(|error| format!("{}: {error}", server_directory.display()))?;
     let quota = ["--quota-backend-bytes=8589934592", "--log-level=error"].map(String::from);
-    let mut cluster = Cluster::new(binary, &own, members, &quota)?;
+    let mut cluster = Cluster::new(binary, &server_directory, members, &quota)?;
     let tls_address = cluster.add_tls(0, directory)?;
     for number in 0..members {
         cluster.start(number)?;
     }
-    let subject = Subject {
+    let server = ServerUnderTest {
         name,
         cluster,
         tls_address,
     };
-    wait_for_read(&subject).await?;
-    Ok(subject)
+    wait_for_read(&server).await?;
+    Ok(server)
 }
 
 /// Waits for the first linearizable read; returns how long it took.
-async fn wait_for_read(subject: &Subject) -> Result<f64, String> {
-    let began = Instant::now();
-    let url = subject.cluster.client_urls()[0].clone();
-    while began.elapsed() < Duration::from_secs(120) {
+async fn wait_for_read(server: &ServerUnderTest) -> Result<f64, String> {
+    let started = Instant::now();
+    let url = server.cluster.client_urls()[0].clone();
+    while started.elapsed() < Duration::from_secs(120) {
         if let Ok(mut client) = KvClient::connect(url.clone()).await {
             let get = pb::RangeRequest {
                 key: Bytes::from_static(b"0"),
                 ..Default::default()
             };
             if client.range(get).await.is_ok() {
-                return Ok(began.elapsed().as_secs_f64());
+                return Ok(started.elapsed().as_secs_f64());
             }
         }
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
     Err(format!(
         "{} did not respond within two minutes",
-        subject.name
+        server.name
     ))
 }
 
-impl Subject {
+impl ServerUnderTest {
     fn processes(&self) -> Vec<u32> {
         (0..self.cluster.size())
             .filter_map(|number| self.cluster.process_id(number))
@@ -209,76 +211,84 @@ impl Subject {
 /// One kind of load against both, in turns.
 async fn compare(
     options: &Options,
-    ours: &Subject,
-    etcd: &Subject,
-    work: Work,
+    ours: &ServerUnderTest,
+    etcd: &ServerUnderTest,
+    work: Workload,
     in_flight: usize,
     rows: &mut Vec<Row>,
 ) -> Result<(), String> {
     let mut figures = [Vec::new(), Vec::new()];
     for _ in 0..options.rounds {
-        for (of, subject) in figures.iter_mut().zip([ours, etcd]) {
-            of.push(round(options, subject, work, in_flight)?);
+        for (samples, server) in figures.iter_mut().zip([ours, etcd]) {
+            samples.push(round(options, server, work, in_flight)?);
         }
     }
-    let what = format!("{}, {in_flight} in flight", work.name());
-    push_rows(&what, &figures, rows);
+    let label = format!("{}, {in_flight} in flight", work.name());
+    push_rows(&label, &figures, rows);
     Ok(())
 }
 
 /// Calls of the ordinary client, in plain text and by TLS.
-async fn compare_ordinary(
+async fn compare_tonic(
     options: &Options,
-    ours: &Subject,
-    etcd: &Subject,
-    work: Work,
+    ours: &ServerUnderTest,
+    etcd: &ServerUnderTest,
+    work: Workload,
     rows: &mut Vec<Row>,
 ) -> Result<(), String> {
-    let what = format!("{}, 256 in flight, tonic client", work.name());
-    let in_plain_text = async |subject: &Subject, duration| {
-        let url = &subject.cluster.client_urls()[0];
-        ordinary::run(url, work, options.keys, 256, duration).await
+    let label = format!("{}, 256 in flight, tonic client", work.name());
+    let plaintext = async |server: &ServerUnderTest, duration| {
+        let url = &server.cluster.client_urls()[0];
+        tonic_client::run(url, work, options.keys, 256, duration).await
     };
-    compare_tasks(options, ours, etcd, &what, in_plain_text, rows).await?;
-    let by_tls = async |subject: &Subject, duration| {
-        let url = format!("https://{}", subject.tls_address);
-        ordinary::run(&url, work, options.keys, 256, duration).await
+    compare_tasks(options, ours, etcd, &label, plaintext, rows).await?;
+    let over_tls = async |server: &ServerUnderTest, duration| {
+        let url = format!("https://{}", server.tls_address);
+        tonic_client::run(&url, work, options.keys, 256, duration).await
     };
-    compare_tasks(options, ours, etcd, &format!("{what}, TLS"), by_tls, rows).await
+    compare_tasks(
+        options,
+        ours,
+        etcd,
+        &format!("{label}, TLS"),
+        over_tls,
+        rows,
+    )
+    .await
 }
 
 /// A load that is made of tasks on this thread, against both in turns.
 async fn compare_tasks(
     options: &Options,
-    ours: &Subject,
-    etcd: &Subject,
-    what: &str,
-    load: impl AsyncFn(&Subject, Duration) -> Result<Histogram<u64>, String>,
+    ours: &ServerUnderTest,
+    etcd: &ServerUnderTest,
+    label: &str,
+    load: impl AsyncFn(&ServerUnderTest, Duration) -> Result<Histogram<u64>, String>,
     rows: &mut Vec<Row>,
 ) -> Result<(), String> {
     let mut figures = [Vec::new(), Vec::new()];
     let mut cores = [Vec::new(), Vec::new()];
     let duration = Duration::from_secs(options.seconds);
     for _ in 0..options.rounds {
-        for (side, subject) in [ours, etcd].into_iter().enumerate() {
-            let (cpu, own) = (subject.cpu_seconds(), process::thread_cpu_seconds());
-            let latency = load(subject, duration).await?;
-            cores[side].push((process::thread_cpu_seconds() - own) / duration.as_secs_f64());
-            figures[side].push(figures_of(&latency, duration, subject.cpu_seconds() - cpu));
+        for (side, server) in [ours, etcd].into_iter().enumerate() {
+            let (cpu, client_cpu) = (server.cpu_seconds(), process::thread_cpu_seconds());
+            let latency = load(server, duration).await?;
+            cores[side].push((process::thread_cpu_seconds() - client_cpu) / duration.as_secs_f64());
+            figures[side].push(figures_of(&latency, duration, server.cpu_seconds() - cpu));
         }
     }
-    push_rows(what, &figures, rows);
+    push_rows(label, &figures, rows);
     // Near one, the rate is all that this thread can ask for.
-    let what = format!("{what}: client CPU");
-    eprintln!("{}", Row::of_rounds(what, "cores", cores, false));
+    let label = format!("{label}: client CPU");
+    eprintln!("{}", Row::from_rounds(label, "cores", cores, false));
     Ok(())
 }
 
 /// The rows of one load, from our rounds and from etcd's.
-fn push_rows(what: &str, rounds: &[Vec<Figures>; 2], rows: &mut Vec<Row>) {
+fn push_rows(label: &str, rounds: &[Vec<Figures>; 2], rows: &mut Vec<Row>) {
     let mut push = |name: &str, unit, figure: fn(&Figures) -> f64, more_is_better| {
         let rounds = rounds.each_ref().map(|it| it.iter().map(figure).collect());
-        let row = Row::of_rounds(format!("{what}{name}"), unit, rounds, more_is_better);
+        let row = Row::from_rounds(format!("{label}{name}"), unit, rounds, more_is_better);
         eprintln!("{row}");
         rows.push(row);
     };
@@ -291,46 +301,53 @@ fn push_rows(what: &str, rounds: &[Vec<Figures>; 2], rows: &mut Vec<Row>) {
 /// One round of the cheap client.
 fn round(
     options: &Options,
-    subject: &Subject,
-    work: Work,
+    server: &ServerUnderTest,
+    work: Workload,
     in_flight: usize,
 ) -> Result<Figures, String> {
     let connections = options.connections.min(in_flight as u64);
     let duration = Duration::from_secs(options.seconds);
     let until = Instant::now() + duration;
-    let cpu = subject.cpu_seconds();
-    let each = in_flight / usize::try_from(connections).expect("few connections");
-    let seen = load(subject, work, connections, options.keys, each, until)?;
-    Ok(figures_of(&seen, duration, subject.cpu_seconds() - cpu))
+    let cpu = server.cpu_seconds();
+    let per_connection = in_flight / usize::try_from(connections).expect("few connections");
+    let latency = load(
+        server,
+        work,
+        connections,
+        options.keys,
+        per_connection,
+        until,
+    )?;
+    Ok(figures_of(&latency, duration, server.cpu_seconds() - cpu))
 }
 
 /// Writes every key once; returns the seconds it took.
-fn fill(options: &Options, subject: &Subject) -> Result<f64, String> {
-    let began = Instant::now();
-    let far = began + Duration::from_secs(3600);
+fn fill(options: &Options, server: &ServerUnderTest) -> Result<f64, String> {
+    let started = Instant::now();
+    let deadline = started + Duration::from_secs(3600);
     load(
-        subject,
-        Work::Fill,
+        server,
+        Workload::Fill,
         options.connections,
         options.keys,
         64,
-        far,
+        deadline,
     )?;
-    Ok(began.elapsed().as_secs_f64())
+    Ok(started.elapsed().as_secs_f64())
 }
 
 /// The cheap client's load on a subject.
 fn load(
-    subject: &Subject,
-    work: Work,
+    server: &ServerUnderTest,
+    work: Workload,
     connections: u64,
     keys: u64,
     in_flight: usize,
     until: Instant,
 ) -> Result<Histogram<u64>, String> {
-    let address = subject.address();
+    let address = server.address();
     load::drive(&address, work, connections, keys, in_flight, until)
-        .map_err(|error| format!("{} at {address}: {error}", subject.name))
+        .map_err(|error| format!("{} at {address}: {error}", server.name))
 }
 
 fn figures_of(latency: &Histogram<u64>, duration: Duration, cpu_seconds: f64) -> Figures {
@@ -343,30 +360,36 @@ fn figures_of(latency: &Histogram<u64>, duration: Duration, cpu_seconds: f64) ->
     }
 }
 
-fn memory(what: &str, ours: &Subject, etcd: &Subject) -> Row {
-    let of = |subject: &Subject| {
-        let bytes = subject
+fn memory(label: &str, ours: &ServerUnderTest, etcd: &ServerUnderTest) -> Row {
+    let megabytes = |server: &ServerUnderTest| {
+        let bytes = server
             .processes()
             .first()
             .map_or((0, 0), |process| process::resident_bytes(*process));
         eprintln!(
-            "{what}: {} uses {} MB ({} MB without mapped files)",
-            subject.name,
+            "{label}: {} uses {} MB ({} MB without mapped files)",
+            server.name,
             bytes.0 >> 20,
             bytes.1 >> 20
         );
         bytes.0 as f64 / 1e6
     };
-    row(what.to_string(), "MB", of(ours), of(etcd), false)
+    row(
+        label.to_string(),
+        "MB",
+        megabytes(ours),
+        megabytes(etcd),
+        false,
+    )
 }
 
 /// Kills all members and starts them again; returns the seconds until the first one answers.
-async fn restart(subject: &mut Subject) -> Result<f64, String> {
-    for number in 0..subject.cluster.size() {
-        subject.cluster.kill(number);
+async fn restart(server: &mut ServerUnderTest) -> Result<f64, String> {
+    for number in 0..server.cluster.size() {
+        server.cluster.kill(number);
     }
-    for number in 0..subject.cluster.size() {
-        subject.cluster.start(number)?;
+    for number in 0..server.cluster.size() {
+        server.cluster.start(number)?;
     }
-    wait_for_read(subject).await
+    wait_for_read(server).await
 }

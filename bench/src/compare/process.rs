@@ -28,7 +28,7 @@ pub(crate) fn thread_cpu_seconds() -> f64 {
 }
 
 /// From now on only memory counts that is held from now on.
-pub(crate) fn forget_peak(process: u32) {
+pub(crate) fn reset_peak(process: u32) {
     // Where the kernel has no such switch, the peak is that of the process's whole life.
     let _ = fs::write(format!("/proc/{process}/clear_refs"), "5");
 }

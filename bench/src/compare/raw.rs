@@ -8,14 +8,14 @@ use std::time::Instant;
 
 use hdrhistogram::Histogram;
 
-use crate::http2::{Connection, What};
+use crate::http2::{Connection, EventKind};
 
 /// What one connection saw.
-pub(super) struct Seen {
+pub(super) struct ConnectionStats {
     /// Microseconds.
     pub(super) latency: Histogram<u64>,
-    pub(super) answered: u64,
-    pub(super) refused: u64,
+    pub(super) succeeded: u64,
+    pub(super) rejected: u64,
 }
 
 /// Keeps `in_flight` requests open on a connection until `until` or until `count` were sent, then waits for the last
@@ -29,13 +29,13 @@ pub(super) fn run(
     until: Instant,
     count: u64,
     request: &mut dyn FnMut(&mut Vec<u8>),
-) -> io::Result<Seen> {
+) -> io::Result<ConnectionStats> {
     let mut connection = Connection::open(address, false)?;
     let method = connection.method(path, &[]);
-    let mut seen = Seen {
+    let mut stats = ConnectionStats {
         latency: Histogram::new_with_bounds(1, 60_000_000, 3).expect("legal bounds"),
-        answered: 0,
-        refused: 0,
+        succeeded: 0,
+        rejected: 0,
     };
     // (stream, when it was sent, whether a message has come), oldest first.
     let mut open: VecDeque<(u32, Instant, bool)> = VecDeque::new();
@@ -43,31 +43,31 @@ pub(super) fn run(
     let mut left = count;
     loop {
         let now = Instant::now();
-        while now < until && left > 0 && open.len() < in_flight && connection.takes_more() {
+        while now < until && left > 0 && open.len() < in_flight && connection.has_capacity() {
             open.push_back((connection.call(&method, &mut *request), now, false));
             left -= 1;
         }
         if (now >= until || left == 0) && open.is_empty() {
-            return Ok(seen);
+            return Ok(stats);
         }
-        connection.turn(None, &mut events)?;
+        connection.exchange(None, &mut events)?;
         let now = Instant::now();
         for event in events.drain(..) {
             let Some(at) = open.iter().position(|(open, ..)| *open == event.stream) else {
                 continue;
             };
-            if matches!(event.what, What::Message(_)) {
+            if matches!(event.kind, EventKind::Message(_)) {
                 open[at].2 = true;
                 continue;
             }
             let (_, sent, has_message) = open.remove(at).expect("just found");
             if has_message {
-                seen.answered += 1;
+                stats.succeeded += 1;
                 let micros = now.duration_since(sent).as_micros();
                 let micros = u64::try_from(micros).expect("a short wait");
-                seen.latency.saturating_record(micros.max(1));
+                stats.latency.saturating_record(micros.max(1));
             } else {
-                seen.refused += 1;
+                stats.rejected += 1;
             }
         }
     }

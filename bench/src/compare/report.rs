@@ -21,8 +21,8 @@ pub(super) struct Row {
 
 impl Row {
     /// The medians of our rounds and of etcd's.
-    pub(super) fn of_rounds(
-        what: String,
+    pub(super) fn from_rounds(
+        label: String,
         unit: &'static str,
         [ours, etcd]: [Vec<f64>; 2],
         more_is_better: bool,
@@ -30,7 +30,7 @@ impl Row {
         let ratios = ours.iter().zip(&etcd).map(|(ours, etcd)| ours / etcd);
         let spread = ratios.clone().reduce(f64::min).zip(ratios.reduce(f64::max));
         Self {
-            what,
+            what: label,
             unit,
             spread: spread.filter(|_| ours.len() > 1),
             ours: median(ours),
@@ -52,15 +52,21 @@ impl Row {
 /// As a line of the table.
 impl fmt::Display for Row {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { what, unit, .. } = self;
-        let (ours, etcd, ratio) = (number(self.ours), number(self.etcd), self.ours / self.etcd);
+        let Self {
+            what: label, unit, ..
+        } = self;
+        let (ours, etcd, ratio) = (
+            format_number(self.ours),
+            format_number(self.etcd),
+            self.ours / self.etcd,
+        );
         let spread = self
             .spread
             .map(|(min, max)| format!("{min:.2} to {max:.2}"));
         let spread = spread.unwrap_or_default();
         write!(
             f,
-            "| {what} | {unit} | {ours} | {etcd} | {ratio:.2} | {spread} |"
+            "| {label} | {unit} | {ours} | {etcd} | {ratio:.2} | {spread} |"
         )
     }
 }
@@ -71,7 +77,7 @@ pub(super) fn median(mut values: Vec<f64>) -> f64 {
 }
 
 /// Prints the table, and leaves table, figures and chart under a name.
-pub(super) fn store(output: &Path, name: &str, rows: &[Row]) -> Result<(), String> {
+pub(super) fn write_report(output: &Path, name: &str, rows: &[Row]) -> Result<(), String> {
     let text = table(rows);
     println!("\n{text}");
     let fail = |error: std::io::Error| format!("{}: {error}", output.display());
@@ -95,7 +101,7 @@ fn table(rows: &[Row]) -> String {
     text
 }
 
-fn number(value: f64) -> String {
+fn format_number(value: f64) -> String {
     if value >= 1000.0 {
         format!("{value:.0}")
     } else {
@@ -149,14 +155,14 @@ mod tests {
     #[test]
     fn json_keeps_the_released_row_names() {
         let label = "put, 256 in flight, tonic client: p99 latency".into();
-        let row = Row::of_rounds(label, "ms", [vec![1.0], vec![2.0]], false);
+        let row = Row::from_rounds(label, "ms", [vec![1.0], vec![2.0]], false);
         let json = serde_json::to_value(row).unwrap();
         assert_eq!(json["what"], "put, 256 in flight, ordinary client: p99");
     }
 
     #[test]
-    fn a_row_has_the_ratio_of_the_medians_and_the_spread_of_its_rounds() {
-        let line = |rounds| Row::of_rounds("put".into(), "1/s", rounds, true).to_string();
+    fn row_shows_ratio_of_medians_and_ratio_range() {
+        let line = |rounds| Row::from_rounds("put".into(), "1/s", rounds, true).to_string();
         assert_eq!(
             line([vec![9.0, 4.0, 8.0], vec![3.0, 2.0, 1.0]]),
             "| put | 1/s | 8.00 | 2.00 | 4.00 | 2.00 to 8.00 |"

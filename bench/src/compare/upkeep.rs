@@ -16,8 +16,8 @@ use quorate_proto::etcdserverpb as pb;
 use tokio::io::AsyncWriteExt as _;
 
 use super::report::Row;
-use super::work::Work;
-use super::{Figures, Subject, fill, process, report, restart, round, row, start};
+use super::workload::Workload;
+use super::{Figures, ServerUnderTest, fill, process, report, restart, round, row, start};
 use crate::cluster::free_ports;
 
 /// What to measure.
@@ -36,13 +36,13 @@ pub(crate) struct Options {
 /// Puts in flight while backups are taken.
 const IN_FLIGHT: usize = 64;
 /// How long anything may take.
-const PATIENCE: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(300);
 /// The key that a new member must have.
-const PROBE: Bytes = Bytes::from_static(b"probe");
+const PROBE_KEY: Bytes = Bytes::from_static(b"probe");
 
 /// A server, its tools, and what was measured.
-struct Side<'a> {
-    subject: Subject,
+struct Deployment<'a> {
+    running: ServerUnderTest,
     server: &'a Path,
     utl: &'a Path,
     directory: PathBuf,
@@ -63,48 +63,48 @@ pub(crate) async fn run(options: &Options) -> Result<bool, String> {
     let outcome = measure_all(options, &directory).await;
     let _ = std::fs::remove_dir_all(&directory);
     let rows = outcome?;
-    report::store(&common.output, "upkeep", &rows)?;
+    report::write_report(&common.output, "upkeep", &rows)?;
     Ok(true)
 }
 
 async fn measure_all(options: &Options, directory: &Path) -> Result<Vec<Row>, String> {
     let common = &options.common;
-    let mut sides = Vec::new();
+    let mut deployments = Vec::new();
     for (name, server, utl) in [
         ("quorate", &common.ours, &options.ours_utl),
         ("etcd", &common.etcd, &options.etcd_utl),
     ] {
-        let subject = start(name, server, directory, 1).await?;
-        fill(common, &subject)?;
+        let running = start(name, server, directory, 1).await?;
+        fill(common, &running)?;
         let directory = directory.join(name);
-        sides.push(Side {
-            subject,
+        deployments.push(Deployment {
+            running,
             server,
             utl,
             directory,
         });
     }
     let mut rows = Vec::new();
-    puts(common, &sides, &mut rows)?;
-    for side in &sides {
-        forget_history(side).await?;
+    puts(common, &deployments, &mut rows)?;
+    for deployment in &deployments {
+        compact_and_defragment(deployment).await?;
     }
     let mut saves = [Vec::new(), Vec::new()];
     let mut restores = [Vec::new(), Vec::new()];
     let mut joins = [Vec::new(), Vec::new()];
     for _ in 0..common.rounds {
-        for (of, side) in saves.iter_mut().zip(&sides) {
-            of.push(save(side).await?);
+        for (samples, deployment) in saves.iter_mut().zip(&deployments) {
+            samples.push(save(deployment).await?);
         }
-        for (of, side) in restores.iter_mut().zip(&sides) {
-            of.push(restore(side)?);
+        for (samples, deployment) in restores.iter_mut().zip(&deployments) {
+            samples.push(restore(deployment)?);
         }
     }
-    push("snapshot save", "server", &saves, &mut rows);
-    push("snapshot restore", "tool", &restores, &mut rows);
+    push_cost_rows("snapshot save", "server", &saves, &mut rows);
+    push_cost_rows("snapshot restore", "tool", &restores, &mut rows);
     let times = [
-        restart(&mut sides[0].subject).await?,
-        restart(&mut sides[1].subject).await?,
+        restart(&mut deployments[0].running).await?,
+        restart(&mut deployments[1].running).await?,
     ];
     rows.push(row(
         "restart to first linearizable read".into(),
@@ -114,11 +114,11 @@ async fn measure_all(options: &Options, directory: &Path) -> Result<Vec<Row>, St
         false,
     ));
     for number in 0..common.rounds {
-        for (of, side) in joins.iter_mut().zip(&mut sides) {
-            of.push(join(side, number).await?);
+        for (samples, deployment) in joins.iter_mut().zip(&mut deployments) {
+            samples.push(join(deployment, number).await?);
         }
     }
-    push(
+    push_cost_rows(
         "new member, start to first read",
         "new member",
         &joins,
@@ -128,9 +128,10 @@ async fn measure_all(options: &Options, directory: &Path) -> Result<Vec<Row>, St
 }
 
 /// Leaves nothing but the keys: the faster server has taken more puts by now, and would have more to carry.
-async fn forget_history(side: &Side<'_>) -> Result<(), String> {
-    let fail = |error: &dyn std::fmt::Display| format!("{}: compact: {error}", side.subject.name);
-    let url = side.subject.cluster.client_urls()[0].clone();
+async fn compact_and_defragment(deployment: &Deployment<'_>) -> Result<(), String> {
+    let fail =
+        |error: &dyn std::fmt::Display| format!("{}: compact: {error}", deployment.running.name);
+    let url = deployment.running.cluster.client_urls()[0].clone();
     let client = KvClient::connect(url.clone()).await;
     let mut kv = client.map_err(|error| fail(&error))?;
     let client = MaintenanceClient::connect(url).await;
@@ -147,20 +148,20 @@ async fn forget_history(side: &Side<'_>) -> Result<(), String> {
 }
 
 /// Two rows: the time, and the peak of whose memory counts.
-fn push(what: &str, whose: &str, costs: &[Vec<Cost>; 2], rows: &mut Vec<Row>) {
-    let median = |side: usize, figure: fn(&Cost) -> f64| {
-        let mut values: Vec<_> = costs[side].iter().map(figure).collect();
+fn push_cost_rows(label: &str, process: &str, costs: &[Vec<Cost>; 2], rows: &mut Vec<Row>) {
+    let median = |index: usize, figure: fn(&Cost) -> f64| {
+        let mut values: Vec<_> = costs[index].iter().map(figure).collect();
         values.sort_by(f64::total_cmp);
         values[values.len() / 2]
     };
-    let mut add = |what: String, unit, figure: fn(&Cost) -> f64| {
+    let mut add = |label: String, unit, figure: fn(&Cost) -> f64| {
         let (ours, etcd) = (median(0, figure), median(1, figure));
-        eprintln!("{what}: quorate {ours:.2} {unit}, etcd {etcd:.2} {unit}");
-        rows.push(row(what, unit, ours, etcd, false));
+        eprintln!("{label}: quorate {ours:.2} {unit}, etcd {etcd:.2} {unit}");
+        rows.push(row(label, unit, ours, etcd, false));
     };
-    add(what.to_owned(), "s", |cost| cost.seconds);
+    add(label.to_owned(), "s", |cost| cost.seconds);
     add(
-        format!("{what}: peak memory of the {whose}"),
+        format!("{label}: peak memory of the {process}"),
         "MB",
         |cost| cost.megabytes,
     );
@@ -168,78 +169,83 @@ fn push(what: &str, whose: &str, costs: &[Vec<Cost>; 2], rows: &mut Vec<Row>) {
 
 /// What goes on beside puts, again and again.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Beside {
+enum BackgroundWork {
     Nothing,
     /// The call `Hash`: Quorate writes a checkpoint for it, etcd reads all of its file.
     Checkpoints,
     Backups,
 }
 
-const BESIDE: [(Beside, &str); 3] = [
-    (Beside::Nothing, ""),
-    (Beside::Checkpoints, " during checkpoints"),
-    (Beside::Backups, " during backups"),
+const BACKGROUND_WORK: [(BackgroundWork, &str); 3] = [
+    (BackgroundWork::Nothing, ""),
+    (BackgroundWork::Checkpoints, " during checkpoints"),
+    (BackgroundWork::Backups, " during backups"),
 ];
 
 /// Puts by themselves and beside other work, in rounds that alternate: the disk is not the same from one minute to the
 /// next.
-fn puts(options: &super::Options, sides: &[Side<'_>], rows: &mut Vec<Row>) -> Result<(), String> {
-    let mut figures = BESIDE.map(|_| [Vec::new(), Vec::new()]);
+fn puts(
+    options: &super::Options,
+    deployments: &[Deployment<'_>],
+    rows: &mut Vec<Row>,
+) -> Result<(), String> {
+    let mut figures = BACKGROUND_WORK.map(|_| [Vec::new(), Vec::new()]);
     for _ in 0..options.rounds {
-        for (of_both, (beside, _)) in figures.iter_mut().zip(BESIDE) {
-            for (of, side) in of_both.iter_mut().zip(sides) {
-                of.push(puts_beside(options, side, beside)?);
+        for (per_server, (background, _)) in figures.iter_mut().zip(BACKGROUND_WORK) {
+            for (samples, deployment) in per_server.iter_mut().zip(deployments) {
+                samples.push(puts_during(options, deployment, background)?);
             }
         }
     }
-    for (of_both, (_, name)) in figures.iter().zip(BESIDE) {
-        let what = format!("put, {IN_FLIGHT} in flight{name}");
-        super::push_rows(&what, of_both, rows);
+    for (per_server, (_, name)) in figures.iter().zip(BACKGROUND_WORK) {
+        let label = format!("put, {IN_FLIGHT} in flight{name}");
+        super::push_rows(&label, per_server, rows);
     }
     Ok(())
 }
 
-fn puts_beside(
+fn puts_during(
     options: &super::Options,
-    side: &Side<'_>,
-    beside: Beside,
+    deployment: &Deployment<'_>,
+    background: BackgroundWork,
 ) -> Result<Figures, String> {
-    let is_over = AtomicBool::new(beside == Beside::Nothing);
+    let is_done = AtomicBool::new(background == BackgroundWork::Nothing);
     std::thread::scope(|scope| {
         let saver = scope.spawn(|| {
             let runtime = tokio::runtime::Builder::new_current_thread();
             let runtime = { runtime }.enable_all().build();
             let runtime = runtime.map_err(|error| error.to_string())?;
-            while !is_over.load(Ordering::Relaxed) {
-                if beside == Beside::Backups {
-                    runtime.block_on(save(side))?;
+            while !is_done.load(Ordering::Relaxed) {
+                if background == BackgroundWork::Backups {
+                    runtime.block_on(save(deployment))?;
                 } else {
-                    runtime.block_on(hash(side))?;
+                    runtime.block_on(hash(deployment))?;
                 }
             }
             Ok::<_, String>(())
         });
-        let figures = round(options, &side.subject, Work::Put, IN_FLIGHT);
-        is_over.store(true, Ordering::Relaxed);
+        let figures = round(options, &deployment.running, Workload::Put, IN_FLIGHT);
+        is_done.store(true, Ordering::Relaxed);
         saver.join().expect("the saver does not panic")?;
         figures
     })
 }
 
 /// A backup over the wire into a file.
-async fn save(side: &Side<'_>) -> Result<Cost, String> {
-    let fail = |error: &dyn std::fmt::Display| format!("{}: snapshot: {error}", side.subject.name);
-    let url = side.subject.cluster.client_urls()[0].clone();
-    let process = side.subject.processes()[0];
+async fn save(deployment: &Deployment<'_>) -> Result<Cost, String> {
+    let fail =
+        |error: &dyn std::fmt::Display| format!("{}: snapshot: {error}", deployment.running.name);
+    let url = deployment.running.cluster.client_urls()[0].clone();
+    let process = deployment.running.processes()[0];
     // Something new, so that no earlier image will do.
     put_probe(&url).await?;
-    process::forget_peak(process);
-    let began = Instant::now();
+    process::reset_peak(process);
+    let started = Instant::now();
     let client = MaintenanceClient::connect(url).await;
     let mut client = client.map_err(|error| fail(&error))?;
     let stream = client.snapshot(pb::SnapshotRequest {}).await;
     let mut stream = stream.map_err(|error| fail(&error))?.into_inner();
-    let file = tokio::fs::File::create(side.backup()).await;
+    let file = tokio::fs::File::create(deployment.backup()).await;
     let mut file = tokio::io::BufWriter::with_capacity(1 << 20, file.map_err(|it| fail(&it))?);
     while let Some(message) = stream.message().await.map_err(|error| fail(&error))? {
         let written = file.write_all(&message.blob).await;
@@ -249,15 +255,16 @@ async fn save(side: &Side<'_>) -> Result<Cost, String> {
     let synced = file.into_inner().sync_all().await;
     synced.map_err(|error| fail(&error))?;
     Ok(Cost {
-        seconds: began.elapsed().as_secs_f64(),
+        seconds: started.elapsed().as_secs_f64(),
         megabytes: process::peak_bytes(process) as f64 / 1e6,
     })
 }
 
 /// The hash of everything.
-async fn hash(side: &Side<'_>) -> Result<(), String> {
-    let fail = |error: &dyn std::fmt::Display| format!("{}: hash: {error}", side.subject.name);
-    let url = side.subject.cluster.client_urls()[0].clone();
+async fn hash(deployment: &Deployment<'_>) -> Result<(), String> {
+    let fail =
+        |error: &dyn std::fmt::Display| format!("{}: hash: {error}", deployment.running.name);
+    let url = deployment.running.cluster.client_urls()[0].clone();
     let client = MaintenanceClient::connect(url).await;
     let hash = client
         .map_err(|error| fail(&error))?
@@ -267,14 +274,14 @@ async fn hash(side: &Side<'_>) -> Result<(), String> {
 }
 
 /// A data directory from the last backup.
-fn restore(side: &Side<'_>) -> Result<Cost, String> {
-    let fail = |error: &dyn std::fmt::Display| format!("{}: {error}", side.utl.display());
-    let directory = side.directory.join("restored");
+fn restore(deployment: &Deployment<'_>) -> Result<Cost, String> {
+    let fail = |error: &dyn std::fmt::Display| format!("{}: {error}", deployment.utl.display());
+    let directory = deployment.directory.join("restored");
     let _ = std::fs::remove_dir_all(&directory);
-    let began = Instant::now();
-    let mut child = Command::new(side.utl)
+    let started = Instant::now();
+    let mut child = Command::new(deployment.utl)
         .args(["snapshot", "restore"])
-        .arg(side.backup())
+        .arg(deployment.backup())
         .arg("--data-dir")
         .arg(&directory)
         .stdout(Stdio::null())
@@ -285,7 +292,7 @@ fn restore(side: &Side<'_>) -> Result<Cost, String> {
     loop {
         peak = peak.max(process::peak_bytes(child.id()));
         if let Some(status) = child.try_wait().map_err(|error| fail(&error))? {
-            let seconds = began.elapsed().as_secs_f64();
+            let seconds = started.elapsed().as_secs_f64();
             let _ = std::fs::remove_dir_all(&directory);
             let megabytes = peak as f64 / 1e6;
             return match status.success() {
@@ -298,14 +305,14 @@ fn restore(side: &Side<'_>) -> Result<Cost, String> {
 }
 
 /// A member joins with an empty disk, until it answers a read with what was there before; then it is removed.
-async fn join(side: &mut Side<'_>, number: usize) -> Result<Cost, String> {
+async fn join(deployment: &mut Deployment<'_>, number: usize) -> Result<Cost, String> {
     let fail = |error: &dyn std::fmt::Display| format!("cannot add a member: {error}");
-    let url = side.subject.cluster.client_urls()[0].clone();
+    let url = deployment.running.cluster.client_urls()[0].clone();
     put_probe(&url).await?;
     let peer_url = format!("http://127.0.0.1:{}", free_ports(1)?[0]);
     let client = ClusterClient::connect(url).await;
     let client = client.map_err(|error| fail(&error))?;
-    let added = patiently(async || {
+    let added = retry_while_unavailable(async || {
         let peer_urls = vec![peer_url.clone()];
         let is_learner = false;
         let add = pb::MemberAddRequest {
@@ -316,20 +323,20 @@ async fn join(side: &mut Side<'_>, number: usize) -> Result<Cost, String> {
     });
     let added = added.await.map_err(|error| fail(&error))?;
     let id = added.into_inner().member.unwrap_or_default().id;
-    let directory = side.directory.join(format!("joined-{number}"));
+    let directory = deployment.directory.join(format!("joined-{number}"));
     std::fs::create_dir_all(&directory).map_err(|error| fail(&error))?;
     let quota = ["--quota-backend-bytes=8589934592", "--log-level=warn"].map(String::from);
-    let cluster = &mut side.subject.cluster;
-    let place = cluster.join(side.server, &directory, &peer_url, &quota)?;
-    let began = Instant::now();
-    cluster.start(place)?;
-    let process = cluster.process_id(place).expect("it was just started");
-    let joined = cluster.client_urls()[place].clone();
+    let cluster = &mut deployment.running.cluster;
+    let index = cluster.add_member(deployment.server, &directory, &peer_url, &quota)?;
+    let started = Instant::now();
+    cluster.start(index)?;
+    let process = cluster.process_id(index).expect("it was just started");
+    let joined = cluster.client_urls()[index].clone();
     loop {
         if has_probe(&joined).await {
             break;
         }
-        if began.elapsed() > PATIENCE || cluster.died().is_some() {
+        if started.elapsed() > TIMEOUT || cluster.exited_member().is_some() {
             return Err(fail(
                 &"the new member exited or timed out before it caught up",
             ));
@@ -337,26 +344,26 @@ async fn join(side: &mut Side<'_>, number: usize) -> Result<Cost, String> {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     let cost = Cost {
-        seconds: began.elapsed().as_secs_f64(),
+        seconds: started.elapsed().as_secs_f64(),
         megabytes: process::peak_bytes(process) as f64 / 1e6,
     };
     let remove = pb::MemberRemoveRequest { id };
-    let removed = patiently(async || client.clone().member_remove(remove).await);
+    let removed = retry_while_unavailable(async || client.clone().member_remove(remove).await);
     removed.await.map_err(|error| fail(&error))?;
-    cluster.leave();
+    cluster.remove_last_member();
     std::fs::remove_dir_all(&directory).map_err(|error| fail(&error))?;
     Ok(cost)
 }
 
 /// A change of members is refused while a member has been connected for less than five seconds.
-async fn patiently<T>(
+async fn retry_while_unavailable<T>(
     change: impl AsyncFn() -> Result<T, tonic::Status>,
 ) -> Result<T, tonic::Status> {
-    let began = Instant::now();
+    let started = Instant::now();
     loop {
         match change().await {
-            Err(refusal)
-                if refusal.code() == tonic::Code::Unavailable && began.elapsed() < PATIENCE =>
+            Err(status)
+                if status.code() == tonic::Code::Unavailable && started.elapsed() < TIMEOUT =>
             {
                 tokio::time::sleep(Duration::from_millis(200)).await;
             }
@@ -365,7 +372,7 @@ async fn patiently<T>(
     }
 }
 
-impl Side<'_> {
+impl Deployment<'_> {
     fn backup(&self) -> PathBuf {
         self.directory.join("backup.db")
     }
@@ -375,7 +382,7 @@ async fn put_probe(url: &str) -> Result<(), String> {
     let fail = |error: &dyn std::fmt::Display| format!("{url}: {error}");
     let client = KvClient::connect(url.to_owned()).await;
     let put = pb::PutRequest {
-        key: PROBE,
+        key: PROBE_KEY,
         ..Default::default()
     };
     let put = client.map_err(|error| fail(&error))?.put(put).await;
@@ -387,10 +394,10 @@ async fn has_probe(url: &str) -> bool {
         return false;
     };
     let get = pb::RangeRequest {
-        key: PROBE,
+        key: PROBE_KEY,
         serializable: true,
         ..Default::default()
     };
-    let answer = tokio::time::timeout(Duration::from_secs(1), client.range(get)).await;
-    answer.is_ok_and(|answer| answer.is_ok_and(|answer| answer.into_inner().count == 1))
+    let response = tokio::time::timeout(Duration::from_secs(1), client.range(get)).await;
+    response.is_ok_and(|response| response.is_ok_and(|response| response.into_inner().count == 1))
 }

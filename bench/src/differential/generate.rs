@@ -10,7 +10,7 @@ use rand::{RngExt, SeedableRng};
 
 /// What the generator knows of the servers, to aim at the edges.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Known {
+pub(super) struct Revisions {
     pub(super) revision: i64,
     pub(super) compacted: i64,
 }
@@ -67,7 +67,7 @@ pub(super) struct Generator {
     txn_deletes: bool,
 }
 
-const PARTS: [&[u8]; 6] = [b"a", b"b", b"c", b"\x00", b"\xff", b"zz"];
+const KEY_PARTS: [&[u8]; 6] = [b"a", b"b", b"c", b"\x00", b"\xff", b"zz"];
 /// Leases live longer than any run, so that no clock decides anything.
 const TTL_MIN: i64 = 100_000;
 /// Watchers at a time.
@@ -91,16 +91,16 @@ impl Generator {
         *from.choose(&mut self.random).expect("a choice")
     }
 
-    pub(super) fn next(&mut self, known: Known) -> Operation {
+    pub(super) fn next(&mut self, revisions: Revisions) -> Operation {
         match self.random.random_range(0..1000) {
             0..300 => Operation::Put(self.put(true)),
-            300..520 => Operation::Range(self.range(known, false)),
+            300..520 => Operation::Range(self.range(revisions, false)),
             520..620 => Operation::DeleteRange(self.delete_range()),
             620..820 => {
                 self.txn_deletes = self.chance(60);
-                Operation::Txn(self.txn(known, 0))
+                Operation::Txn(self.txn(revisions, 0))
             }
-            820..830 => Operation::Compact(self.compaction(known)),
+            820..830 => Operation::Compact(self.compaction(revisions)),
             830..870 => Operation::LeaseGrant(pb::LeaseGrantRequest {
                 id: self.lease(),
                 ttl: TTL_MIN + self.random.random_range(0..1000) * 10,
@@ -116,14 +116,14 @@ impl Generator {
             }
             925..935 => Operation::LeaseLeases,
             935..955 => Operation::HashKv(pb::HashKvRequest {
-                revision: self.revision(known),
+                revision: self.revision(revisions),
             }),
             955..960 => Operation::Alarm(pb::AlarmRequest {
                 alarm: self.pick(&[0, 1, 2]) as i32,
                 ..Default::default()
             }),
             960..985 if self.open_watches.len() < OPEN_WATCHES_MAX => {
-                Operation::WatchCreate(self.watch(known))
+                Operation::WatchCreate(self.watch(revisions))
             }
             _ => Operation::WatchCancel(self.watch_to_cancel()),
         }
@@ -144,7 +144,7 @@ impl Generator {
         }
         let mut key = Vec::new();
         for _ in 0..self.random.random_range(1..=3) {
-            key.extend_from_slice(PARTS.choose(&mut self.random).expect("a part"));
+            key.extend_from_slice(KEY_PARTS.choose(&mut self.random).expect("a part"));
         }
         Bytes::from(key)
     }
@@ -166,22 +166,22 @@ impl Generator {
     }
 
     /// A revision around what exists.
-    fn revision(&mut self, known: Known) -> i64 {
+    fn revision(&mut self, revisions: Revisions) -> i64 {
         match self.random.random_range(0..20) {
             0..10 => 0,
-            10 => known.revision + self.random.random_range(1..4),
-            11 => known.compacted,
-            12 => known.compacted - 1,
-            13 => known.compacted + 1,
-            14 => known.revision,
+            10 => revisions.revision + self.random.random_range(1..4),
+            11 => revisions.compacted,
+            12 => revisions.compacted - 1,
+            13 => revisions.compacted + 1,
+            14 => revisions.revision,
             _ => self
                 .random
-                .random_range(known.compacted.max(1)..=known.revision.max(1)),
+                .random_range(revisions.compacted.max(1)..=revisions.revision.max(1)),
         }
     }
 
-    fn put(&mut self, alone: bool) -> pb::PutRequest {
-        let may_ignore = alone || !self.txn_deletes;
+    fn put(&mut self, is_standalone: bool) -> pb::PutRequest {
+        let may_ignore = is_standalone || !self.txn_deletes;
         let ignore_value = may_ignore && self.chance(6);
         let ignore_lease = may_ignore && self.chance(6);
         let value_length = if self.chance(2) {
@@ -208,7 +208,7 @@ impl Generator {
         }
     }
 
-    fn range(&mut self, known: Known, in_txn: bool) -> pb::RangeRequest {
+    fn range(&mut self, revisions: Revisions, in_txn: bool) -> pb::RangeRequest {
         let mut request = pb::RangeRequest {
             key: self.key(),
             range_end: self.range_end(),
@@ -217,7 +217,7 @@ impl Generator {
         request.revision = if in_txn && self.chance(70) {
             0
         } else {
-            self.revision(known)
+            self.revision(revisions)
         };
         if self.chance(40) {
             request.limit = self.pick(&[1, 2, 3, 7, 50, -1]);
@@ -247,7 +247,7 @@ impl Generator {
         ];
         for bound in bounds {
             if self.random.random_ratio(8, 100) {
-                *bound = self.random.random_range(-1..=known.revision.max(1));
+                *bound = self.random.random_range(-1..=revisions.revision.max(1));
             }
         }
         request
@@ -276,14 +276,14 @@ impl Generator {
         delete
     }
 
-    fn compaction(&mut self, known: Known) -> pb::CompactionRequest {
+    fn compaction(&mut self, revisions: Revisions) -> pb::CompactionRequest {
         let revision = match self.random.random_range(0..6) {
-            0 => known.compacted,
-            1 => known.revision + 1,
-            2 => known.revision,
+            0 => revisions.compacted,
+            1 => revisions.revision + 1,
+            2 => revisions.revision,
             _ => self
                 .random
-                .random_range(known.compacted.max(0)..=known.revision.max(1)),
+                .random_range(revisions.compacted.max(0)..=revisions.revision.max(1)),
         };
         pb::CompactionRequest {
             revision,
@@ -291,15 +291,15 @@ impl Generator {
         }
     }
 
-    fn compare(&mut self, known: Known) -> pb::Compare {
+    fn compare(&mut self, revisions: Revisions) -> pb::Compare {
         let target = self.random.random_range(0..5);
-        let number = self.random.random_range(0..=known.revision.max(1));
-        let of = if self.chance(95) {
+        let number = self.random.random_range(0..=revisions.revision.max(1));
+        let union_variant = if self.chance(95) {
             target
         } else {
             self.random.random_range(0..5)
         };
-        let target_union = match of {
+        let target_union = match union_variant {
             0 => TargetUnion::Version(number % 4),
             1 => TargetUnion::CreateRevision(number),
             2 => TargetUnion::ModRevision(number),
@@ -320,16 +320,16 @@ impl Generator {
         }
     }
 
-    fn txn(&mut self, known: Known, depth: u32) -> pb::TxnRequest {
+    fn txn(&mut self, revisions: Revisions, depth: u32) -> pb::TxnRequest {
         let compares = self.random.random_range(0..3);
         pb::TxnRequest {
-            compare: (0..compares).map(|_| self.compare(known)).collect(),
-            success: self.operations(known, depth),
-            failure: self.operations(known, depth),
+            compare: (0..compares).map(|_| self.compare(revisions)).collect(),
+            success: self.operations(revisions, depth),
+            failure: self.operations(revisions, depth),
         }
     }
 
-    fn operations(&mut self, known: Known, depth: u32) -> Vec<pb::RequestOp> {
+    fn operations(&mut self, revisions: Revisions, depth: u32) -> Vec<pb::RequestOp> {
         let many = depth == 0 && self.random.random_ratio(1, 500);
         let count = if many {
             129
@@ -338,23 +338,23 @@ impl Generator {
         };
         (0..count)
             .map(|_| pb::RequestOp {
-                request: self.operation(known, depth),
+                request: self.operation(revisions, depth),
             })
             .collect()
     }
 
-    fn operation(&mut self, known: Known, depth: u32) -> Option<Request> {
+    fn operation(&mut self, revisions: Revisions, depth: u32) -> Option<Request> {
         Some(match self.random.random_range(0..100) {
-            0..35 => Request::RequestRange(self.range(known, true)),
+            0..35 => Request::RequestRange(self.range(revisions, true)),
             35..75 => Request::RequestPut(self.put(false)),
             75..88 if self.txn_deletes => Request::RequestDeleteRange(self.delete_in_txn()),
             88 if self.chance(20) => return None,
-            _ if depth < 2 => Request::RequestTxn(self.txn(known, depth + 1)),
+            _ if depth < 2 => Request::RequestTxn(self.txn(revisions, depth + 1)),
             _ => Request::RequestPut(self.put(false)),
         })
     }
 
-    fn watch(&mut self, known: Known) -> pb::WatchCreateRequest {
+    fn watch(&mut self, revisions: Revisions) -> pb::WatchCreateRequest {
         let watch_id = if self.chance(5) {
             self.random.random_range(1..self.next_watch.max(2))
         } else {
@@ -367,10 +367,10 @@ impl Generator {
             .collect();
         let start_revision = match self.random.random_range(0..10) {
             0 => -1,
-            1 => known.revision + 1,
-            2 => known.revision + self.random.random_range(2..30),
+            1 => revisions.revision + 1,
+            2 => revisions.revision + self.random.random_range(2..30),
             3..6 => 0,
-            _ => self.revision(known),
+            _ => self.revision(revisions),
         };
         pb::WatchCreateRequest {
             key: if self.chance(2) {

@@ -11,9 +11,9 @@ use bytes::Bytes;
 use clap::Args;
 use quorate_proto::etcdserverpb as pb;
 
-use generate::{Generator, Known, Operation};
-use server::{Answer, Server, shown};
-use watches::{SENTINEL_KEY, Told};
+use generate::{Generator, Operation, Revisions};
+use server::{NormalizedResponse, Server, debug_truncated};
+use watches::{SENTINEL_KEY, WatchMessage};
 
 /// What to compare.
 #[derive(Args)]
@@ -40,27 +40,27 @@ pub(crate) struct Options {
 
 /// etcd lets watchers that catch up take a step each 100 ms; whether a compaction overtakes one is then a matter of
 /// luck. A watcher is given this long before the next compaction.
-const CATCH_UP: Duration = Duration::from_millis(350);
+const WATCH_CATCH_UP_DELAY: Duration = Duration::from_millis(350);
 /// How long both may take until all watchers have been told the same.
-const WATCH_PATIENCE: Duration = Duration::from_secs(20);
+const WATCH_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long both may take until a compaction has ended, and how often that is looked at.
-const COMPACTION_PATIENCE: Duration = Duration::from_secs(5);
-const COMPACTION_PAUSE: Duration = Duration::from_millis(20);
+const COMPACTION_TIMEOUT: Duration = Duration::from_secs(5);
+const COMPACTION_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 struct Run {
     ours: Server,
     etcd: Server,
-    known: Known,
+    revisions: Revisions,
     counts: BTreeMap<&'static str, u64>,
-    refusals: BTreeMap<String, u64>,
+    rejections: BTreeMap<String, u64>,
     differences: Vec<String>,
     events: u64,
-    answer_bytes: usize,
+    response_bytes: usize,
     /// When a watch on the past was last created.
-    past_watch: Option<Instant>,
+    last_historical_watch: Option<Instant>,
     /// Watchers that etcd cancelled since a compaction overtook them while they caught up, and ours did not.
-    overtaken: BTreeSet<i64>,
-    overtaken_count: u64,
+    compacted_watches: BTreeSet<i64>,
+    compacted_watch_count: u64,
 }
 
 /// Runs the test; `true` if there was no difference.
@@ -68,23 +68,23 @@ pub(crate) async fn run(options: Options) -> Result<bool, String> {
     let mut run = Run {
         ours: Server::connect("ours", &options.ours).await?,
         etcd: Server::connect("etcd", &options.etcd).await?,
-        known: Known {
+        revisions: Revisions {
             revision: 1,
             compacted: 0,
         },
         counts: BTreeMap::new(),
-        refusals: BTreeMap::new(),
+        rejections: BTreeMap::new(),
         differences: Vec::new(),
         events: 0,
-        answer_bytes: 0,
-        past_watch: None,
-        overtaken: BTreeSet::new(),
-        overtaken_count: 0,
+        response_bytes: 0,
+        last_historical_watch: None,
+        compacted_watches: BTreeSet::new(),
+        compacted_watch_count: 0,
     };
     let mut generator = Generator::new(options.seed);
     let started = Instant::now();
     for number in 1..=options.operations {
-        let operation = generator.next(run.known);
+        let operation = generator.next(run.revisions);
         match &operation {
             Operation::Compact(_) => {
                 run.let_watchers_catch_up().await;
@@ -92,9 +92,11 @@ pub(crate) async fn run(options: Options) -> Result<bool, String> {
             }
             // etcd may drop what it has not sent yet when a watcher is cancelled.
             Operation::WatchCancel(_) => run.compare_watches(number).await,
-            Operation::WatchCreate(create) if run.overtaken.contains(&create.watch_id) => continue,
+            Operation::WatchCreate(create) if run.compacted_watches.contains(&create.watch_id) => {
+                continue;
+            }
             Operation::WatchCreate(create) if create.start_revision > 0 => {
-                run.past_watch = Some(Instant::now())
+                run.last_historical_watch = Some(Instant::now())
             }
             _ => {}
         }
@@ -105,7 +107,7 @@ pub(crate) async fn run(options: Options) -> Result<bool, String> {
         if number % 10_000 == 0 {
             eprintln!(
                 "{number} operations, revision {}, {:.0?}",
-                run.known.revision,
+                run.revisions.revision,
                 started.elapsed()
             );
         }
@@ -119,24 +121,24 @@ pub(crate) async fn run(options: Options) -> Result<bool, String> {
 
 impl Run {
     async fn compare_operation(&mut self, number: u64, operation: &Operation) {
-        let (ours, etcd) = self.ask_both(operation).await;
+        let (ours, etcd) = self.send_to_both(operation).await;
         *self.counts.entry(operation.name()).or_default() += 1;
-        self.answer_bytes += server::encoded_bytes(&etcd);
-        if let Answer::Refused(_, text) = &etcd {
-            *self.refusals.entry(text.clone()).or_default() += 1;
+        self.response_bytes += server::encoded_bytes(&etcd);
+        if let NormalizedResponse::Refused(_, text) = &etcd {
+            *self.rejections.entry(text.clone()).or_default() += 1;
         }
         if let Some(revision) = etcd.revision() {
-            self.known.revision = self.known.revision.max(revision);
+            self.revisions.revision = self.revisions.revision.max(revision);
         }
-        if let (Operation::Compact(request), Answer::Compact(_)) = (operation, &etcd) {
-            self.known.compacted = request.revision;
+        if let (Operation::Compact(request), NormalizedResponse::Compact(_)) = (operation, &etcd) {
+            self.revisions.compacted = request.revision;
         }
         if ours != etcd {
-            let request = shown(operation);
-            self.difference(format!(
+            let request = debug_truncated(operation);
+            self.record_difference(format!(
                 "operation {number}: {request}\n  ours: {}\n  etcd: {}",
-                shown(&ours),
-                shown(&etcd)
+                debug_truncated(&ours),
+                debug_truncated(&etcd)
             ));
         }
     }
@@ -144,16 +146,16 @@ impl Run {
     /// Both answers. The hash at a revision that is just being compacted is computed by its rows before the compaction
     /// has ended, and remembered from it afterwards; the two differ, and which comes first is chance. It is asked for
     /// again until both have ended.
-    async fn ask_both(&mut self, operation: &Operation) -> (Answer, Answer) {
-        let deadline = Instant::now() + COMPACTION_PATIENCE;
+    async fn send_to_both(
+        &mut self,
+        operation: &Operation,
+    ) -> (NormalizedResponse, NormalizedResponse) {
+        let deadline = Instant::now() + COMPACTION_TIMEOUT;
         loop {
-            let both = tokio::join!(
-                self.ours.carry_out(operation),
-                self.etcd.carry_out(operation)
-            );
+            let both = tokio::join!(self.ours.execute(operation), self.etcd.execute(operation));
             let is_compacting = match &both {
-                (Answer::HashKv(ours), Answer::HashKv(etcd)) => {
-                    ours.hash_revision == self.known.compacted
+                (NormalizedResponse::HashKv(ours), NormalizedResponse::HashKv(etcd)) => {
+                    ours.hash_revision == self.revisions.compacted
                         && ours.compact_revision != etcd.compact_revision
                 }
                 _ => false,
@@ -161,13 +163,13 @@ impl Run {
             if !is_compacting || Instant::now() > deadline {
                 return both;
             }
-            tokio::time::sleep(COMPACTION_PAUSE).await;
+            tokio::time::sleep(COMPACTION_POLL_INTERVAL).await;
         }
     }
 
     async fn let_watchers_catch_up(&mut self) {
-        if let Some(created) = self.past_watch.take() {
-            tokio::time::sleep(CATCH_UP.saturating_sub(created.elapsed())).await;
+        if let Some(created) = self.last_historical_watch.take() {
+            tokio::time::sleep(WATCH_CATCH_UP_DELAY.saturating_sub(created.elapsed())).await;
         }
     }
 
@@ -178,69 +180,73 @@ impl Run {
             ..Default::default()
         };
         self.compare_operation(number, &Operation::Put(put)).await;
-        let target = self.known.revision;
-        let deadline = Instant::now() + WATCH_PATIENCE;
+        let target = self.revisions.revision;
+        let deadline = Instant::now() + WATCH_TIMEOUT;
         loop {
             let (ours, etcd) = (&self.ours.watches, &self.etcd.watches);
-            let has_come = |server: &Server| server.watches.sentinel_revision() >= target;
-            if has_come(&self.ours) && has_come(&self.etcd) && self.counts_agree() {
+            let has_sentinel = |server: &Server| server.watches.sentinel_revision() >= target;
+            if has_sentinel(&self.ours) && has_sentinel(&self.etcd) && self.counts_agree() {
                 break;
             }
-            let is_hopeless = !ours.trouble().is_empty()
-                || !etcd.trouble().is_empty()
-                || Instant::now() > deadline;
-            if is_hopeless {
+            let should_give_up =
+                !ours.errors().is_empty() || !etcd.errors().is_empty() || Instant::now() > deadline;
+            if should_give_up {
                 break;
             }
-            let news = async {
+            let changed = async {
                 tokio::select! { () = ours.changed() => {}, () = etcd.changed() => {} }
             };
-            let _ = tokio::time::timeout(Duration::from_millis(200), news).await;
+            let _ = tokio::time::timeout(Duration::from_millis(200), changed).await;
         }
         for server in [&self.ours, &self.etcd] {
-            let (name, trouble) = (server.name, server.watches.trouble());
-            if !trouble.is_empty() {
+            let (name, errors) = (server.name, server.watches.errors());
+            if !errors.is_empty() {
                 self.differences
-                    .push(format!("{name}: {}", trouble.join("; ")));
+                    .push(format!("{name}: {}", errors.join("; ")));
                 return;
             }
         }
-        self.compare_told(number);
+        self.compare_watch_messages(number);
     }
 
     /// Whether both servers have told each watcher equally much.
     fn counts_agree(&self) -> bool {
-        let of = |server: &Server| {
+        let counts_of = |server: &Server| {
             let mut counts = server.watches.counts();
-            counts.retain(|id, count| *count > 0 && !self.overtaken.contains(id));
+            counts.retain(|id, count| *count > 0 && !self.compacted_watches.contains(id));
             counts
         };
-        of(&self.ours) == of(&self.etcd)
+        counts_of(&self.ours) == counts_of(&self.etcd)
     }
 
-    fn compare_told(&mut self, number: u64) {
-        let ((ours, ours_refused), (etcd, etcd_refused)) =
+    fn compare_watch_messages(&mut self, number: u64) {
+        let ((ours, ours_rejected), (etcd, etcd_rejected)) =
             (self.ours.watches.take(), self.etcd.watches.take());
-        if ours_refused != etcd_refused {
-            self.difference(format!(
-                "rejected watches up to operation {number}:\n  ours: {ours_refused:?}\n  etcd: {etcd_refused:?}"
+        if ours_rejected != etcd_rejected {
+            self.record_difference(format!(
+                "rejected watches up to operation {number}:\n  ours: {ours_rejected:?}\n  etcd: {etcd_rejected:?}"
             ));
         }
         for (id, expected) in &etcd {
             self.events += expected.len() as u64;
-            let told = ours.get(id).map_or(&[][..], Vec::as_slice);
-            if self.overtaken.contains(id) || self.is_overtaken(*id, told, expected) {
+            let actual = ours.get(id).map_or(&[][..], Vec::as_slice);
+            if self.compacted_watches.contains(id)
+                || self.is_compacted_on_etcd_only(*id, actual, expected)
+            {
                 continue;
             }
-            if told != expected {
-                let at = told
+            if actual != expected {
+                let at = actual
                     .iter()
                     .zip(expected)
                     .take_while(|(ours, etcd)| ours == etcd)
                     .count();
-                let (ours, etcd) = (shown(&told.get(at)), shown(&expected.get(at)));
-                let lengths = format!("{} and {}", told.len(), expected.len());
-                self.difference(format!(
+                let (ours, etcd) = (
+                    debug_truncated(&actual.get(at)),
+                    debug_truncated(&expected.get(at)),
+                );
+                let lengths = format!("{} and {}", actual.len(), expected.len());
+                self.record_difference(format!(
                     "watch {id} up to operation {number} differs at message {at} (message counts: \
                      {lengths}):\n  ours: {ours}\n  etcd: {etcd}"
                 ));
@@ -248,11 +254,11 @@ impl Run {
         }
         for id in ours
             .keys()
-            .filter(|id| !etcd.contains_key(id) && !self.overtaken.contains(id))
+            .filter(|id| !etcd.contains_key(id) && !self.compacted_watches.contains(id))
             .copied()
             .collect::<Vec<_>>()
         {
-            self.difference(format!(
+            self.record_difference(format!(
                 "watch {id} up to operation {number}: only Quorate sent {:?}",
                 ours[&id].first()
             ));
@@ -261,9 +267,14 @@ impl Run {
 
     /// etcd lets watchers catch up on a timer of its own, so a compaction may overtake one there although it was told
     /// nothing else than ours. Which of the two happens is luck; the watcher is left alone from then on, and counted.
-    fn is_overtaken(&mut self, id: i64, ours: &[Told], etcd: &[Told]) -> bool {
+    fn is_compacted_on_etcd_only(
+        &mut self,
+        id: i64,
+        ours: &[WatchMessage],
+        etcd: &[WatchMessage],
+    ) -> bool {
         let Some((
-            Told::Canceled {
+            WatchMessage::Canceled {
                 compact_revision, ..
             },
             before,
@@ -271,18 +282,18 @@ impl Run {
         else {
             return false;
         };
-        let is = *compact_revision > 0
+        let is_compacted = *compact_revision > 0
             && ours.len() >= before.len()
             && ours[..before.len()] == *before
             && ours != etcd;
-        if is {
-            self.overtaken.insert(id);
-            self.overtaken_count += 1;
+        if is_compacted {
+            self.compacted_watches.insert(id);
+            self.compacted_watch_count += 1;
         }
-        is
+        is_compacted
     }
 
-    fn difference(&mut self, text: String) {
+    fn record_difference(&mut self, text: String) {
         eprintln!("DIFFERENCE {text}");
         self.differences.push(text);
     }
@@ -291,22 +302,22 @@ impl Run {
         let total: u64 = self.counts.values().sum();
         println!(
             "{total} operations in {elapsed:.1?}, revision {}, {} watch messages",
-            self.known.revision, self.events
+            self.revisions.revision, self.events
         );
         println!(
             "{} bytes of range and transaction responses compared",
-            self.answer_bytes
+            self.response_bytes
         );
         for (name, count) in &self.counts {
             println!("  {name:<20} {count:>8}");
         }
         println!("rejected by etcd:");
-        for (text, count) in &self.refusals {
+        for (text, count) in &self.rejections {
             println!("  {count:>8}  {text}");
         }
         println!(
             "{} watches canceled by a compaction on etcd only",
-            self.overtaken_count
+            self.compacted_watch_count
         );
         println!("{} differences", self.differences.len());
     }

@@ -17,7 +17,7 @@ use super::watches::Watches;
 
 /// An answer without what may differ.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Answer {
+pub(super) enum NormalizedResponse {
     Range(pb::RangeResponse),
     Put(pb::PutResponse),
     DeleteRange(pb::DeleteRangeResponse),
@@ -35,7 +35,7 @@ pub(super) enum Answer {
     Refused(Code, String),
 }
 
-impl Answer {
+impl NormalizedResponse {
     /// The header's revision, if there is one.
     pub(super) fn revision(&self) -> Option<i64> {
         let header = match self {
@@ -80,74 +80,74 @@ impl Server {
         })
     }
 
-    pub(super) async fn carry_out(&mut self, operation: &Operation) -> Answer {
-        self.try_carry_out(operation)
-            .await
-            .unwrap_or_else(|status| Answer::Refused(status.code(), status.message().to_string()))
+    pub(super) async fn execute(&mut self, operation: &Operation) -> NormalizedResponse {
+        self.try_execute(operation).await.unwrap_or_else(|status| {
+            NormalizedResponse::Refused(status.code(), status.message().to_string())
+        })
     }
 
-    async fn try_carry_out(&mut self, operation: &Operation) -> Result<Answer, Status> {
+    async fn try_execute(&mut self, operation: &Operation) -> Result<NormalizedResponse, Status> {
         Ok(match operation.clone() {
             Operation::Range(request) => {
                 let mut response = self.kv.range(request.clone()).await?.into_inner();
                 normalize_header(&mut response.header);
                 normalize_range(&request, &mut response);
-                Answer::Range(response)
+                NormalizedResponse::Range(response)
             }
             Operation::Put(request) => {
                 let mut response = self.kv.put(request).await?.into_inner();
                 normalize_header(&mut response.header);
-                Answer::Put(response)
+                NormalizedResponse::Put(response)
             }
             Operation::DeleteRange(request) => {
                 let mut response = self.kv.delete_range(request).await?.into_inner();
                 normalize_header(&mut response.header);
-                Answer::DeleteRange(response)
+                NormalizedResponse::DeleteRange(response)
             }
             Operation::Txn(request) => {
                 let mut response = self.kv.txn(request.clone()).await?.into_inner();
                 normalize_header(&mut response.header);
                 normalize_txn(&request, &mut response);
-                Answer::Txn(response)
+                NormalizedResponse::Txn(response)
             }
             Operation::Compact(request) => {
                 let mut response = self.kv.compact(request).await?.into_inner();
                 normalize_header(&mut response.header);
-                Answer::Compact(response)
+                NormalizedResponse::Compact(response)
             }
             Operation::HashKv(request) => {
                 let mut response = self.maintenance.hash_kv(request).await?.into_inner();
                 normalize_header(&mut response.header);
-                Answer::HashKv(response)
+                NormalizedResponse::HashKv(response)
             }
             Operation::Alarm(request) => {
                 let mut response = self.maintenance.alarm(request).await?.into_inner();
                 normalize_header(&mut response.header);
-                Answer::Alarm(response)
+                NormalizedResponse::Alarm(response)
             }
             Operation::WatchCreate(request) => {
                 self.watches.create(request).await;
-                Answer::Watch
+                NormalizedResponse::Watch
             }
             Operation::WatchCancel(id) => {
                 self.watches.cancel(id).await;
-                Answer::Watch
+                NormalizedResponse::Watch
             }
-            lease => self.carry_out_lease(lease).await?,
+            lease => self.execute_lease(lease).await?,
         })
     }
 
-    async fn carry_out_lease(&mut self, operation: Operation) -> Result<Answer, Status> {
+    async fn execute_lease(&mut self, operation: Operation) -> Result<NormalizedResponse, Status> {
         Ok(match operation {
             Operation::LeaseGrant(request) => {
                 let mut response = self.lease.lease_grant(request).await?.into_inner();
                 normalize_header(&mut response.header);
-                Answer::LeaseGrant(response)
+                NormalizedResponse::LeaseGrant(response)
             }
             Operation::LeaseRevoke(request) => {
                 let mut response = self.lease.lease_revoke(request).await?.into_inner();
                 normalize_header(&mut response.header);
-                Answer::LeaseRevoke(response)
+                NormalizedResponse::LeaseRevoke(response)
             }
             Operation::LeaseKeepAlive(request) => {
                 let requests = tokio_stream::once(request);
@@ -157,7 +157,7 @@ impl Server {
                     .await?
                     .ok_or_else(|| Status::unknown("the stream ended"))?;
                 normalize_header(&mut response.header);
-                Answer::LeaseKeepAlive(response)
+                NormalizedResponse::LeaseKeepAlive(response)
             }
             Operation::LeaseTimeToLive(request) => {
                 let mut response = self.lease.lease_time_to_live(request).await?.into_inner();
@@ -165,7 +165,7 @@ impl Server {
                 // Seconds pass at both; a run is much shorter than this.
                 response.ttl = if response.ttl > 0 { 1 } else { response.ttl };
                 response.keys.sort_unstable();
-                Answer::LeaseTimeToLive(response)
+                NormalizedResponse::LeaseTimeToLive(response)
             }
             Operation::LeaseLeases => {
                 let mut response = self
@@ -176,7 +176,7 @@ impl Server {
                 normalize_header(&mut response.header);
                 // Ordered by what is left: keep-alives arrive at slightly different times.
                 response.leases.sort_unstable_by_key(|lease| lease.id);
-                Answer::LeaseLeases(response)
+                NormalizedResponse::LeaseLeases(response)
             }
             other => unreachable!("{} is not about leases", other.name()),
         })
@@ -212,8 +212,8 @@ fn normalize_range(request: &pb::RangeRequest, response: &mut pb::RangeResponse)
             SortTarget::Mod => kv.mod_revision,
             SortTarget::Key | SortTarget::Value => 0,
         };
-        let cut = response.kvs.last().map(order);
-        response.kvs.retain(|kv| Some(order(kv)) != cut);
+        let last_group = response.kvs.last().map(order);
+        response.kvs.retain(|kv| Some(order(kv)) != last_group);
     }
     let descends = request.sort_order == pb::range_request::SortOrder::Descend as i32;
     response.kvs.sort_by(|left, right| {
@@ -240,8 +240,8 @@ fn normalize_txn(request: &pb::TxnRequest, response: &mut pb::TxnResponse) {
     } else {
         &request.failure
     };
-    for (operation, answer) in operations.iter().zip(&mut response.responses) {
-        match (&operation.request, &mut answer.response) {
+    for (operation, result) in operations.iter().zip(&mut response.responses) {
+        match (&operation.request, &mut result.response) {
             (Some(Request::RequestRange(request)), Some(Response::ResponseRange(response))) => {
                 normalize_range(request, response);
             }
@@ -254,7 +254,7 @@ fn normalize_txn(request: &pb::TxnRequest, response: &mut pb::TxnResponse) {
 }
 
 /// A request or response as a reader sees it, cut to a sensible length.
-pub(super) fn shown(value: &dyn std::fmt::Debug) -> String {
+pub(super) fn debug_truncated(value: &dyn std::fmt::Debug) -> String {
     let mut text = format!("{value:?}");
     if text.len() > 600 {
         text.truncate(600);
@@ -264,10 +264,10 @@ pub(super) fn shown(value: &dyn std::fmt::Debug) -> String {
 }
 
 /// The encoded size, for statistics.
-pub(super) fn encoded_bytes(answer: &Answer) -> usize {
-    match answer {
-        Answer::Range(response) => response.encoded_len(),
-        Answer::Txn(response) => response.encoded_len(),
+pub(super) fn encoded_bytes(normalized: &NormalizedResponse) -> usize {
+    match normalized {
+        NormalizedResponse::Range(response) => response.encoded_len(),
+        NormalizedResponse::Txn(response) => response.encoded_len(),
         _ => 0,
     }
 }

@@ -17,13 +17,13 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
 /// The watcher that tells how far a stream is; its key is outside what the generator makes.
-const SENTINEL: i64 = 1 << 40;
+const SENTINEL_WATCH_ID: i64 = 1 << 40;
 /// The sentinel's key.
 pub(super) const SENTINEL_KEY: &[u8] = b"~sentinel";
 
 /// Something that a watcher was told.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Told {
+pub(super) enum WatchMessage {
     Created,
     Event(Event),
     Canceled {
@@ -33,42 +33,42 @@ pub(super) enum Told {
 }
 
 #[derive(Default)]
-struct Record {
-    told: BTreeMap<i64, Vec<Told>>,
+struct StreamLog {
+    messages: BTreeMap<i64, Vec<WatchMessage>>,
     /// Answers to creates that were refused (id -1), in order.
-    refused: Vec<String>,
+    rejected: Vec<String>,
     sentinel_revision: i64,
     /// Set when a response breaks a promise of the API.
-    broken: Vec<String>,
+    violations: Vec<String>,
     fragments: BTreeMap<i64, bool>,
     last_revision: BTreeMap<i64, i64>,
-    ended: Option<String>,
+    close_reason: Option<String>,
     /// Answers to creates and cancels so far.
-    answers: u64,
+    acks: u64,
     /// Ids that were created and that the client has not cancelled.
-    known: BTreeSet<i64>,
+    open_ids: BTreeSet<i64>,
 }
 
 /// The watches of one server.
 pub(super) struct Watches {
     requests: mpsc::Sender<pb::WatchRequest>,
-    record: Arc<Mutex<Record>>,
-    news: Arc<Notify>,
+    log: Arc<Mutex<StreamLog>>,
+    updated: Arc<Notify>,
 }
 
 impl Watches {
     pub(super) async fn open(mut client: WatchClient<Channel>) -> Result<Self, tonic::Status> {
         let (requests, receiver) = mpsc::channel(1024);
-        let record = Arc::new(Mutex::new(Record::default()));
-        let news = Arc::new(Notify::new());
+        let log = Arc::new(Mutex::new(StreamLog::default()));
+        let updated = Arc::new(Notify::new());
         let watches = Self {
             requests,
-            record: Arc::clone(&record),
-            news: Arc::clone(&news),
+            log: Arc::clone(&log),
+            updated: Arc::clone(&updated),
         };
         let sentinel = pb::WatchCreateRequest {
             key: Bytes::from_static(SENTINEL_KEY),
-            watch_id: SENTINEL,
+            watch_id: SENTINEL_WATCH_ID,
             ..Default::default()
         };
         watches.send(RequestUnion::CreateRequest(sentinel)).await;
@@ -80,17 +80,17 @@ impl Watches {
             loop {
                 let ended = match stream.message().await {
                     Ok(Some(response)) => {
-                        record.lock().expect("no panic").take(response);
+                        log.lock().expect("no panic").on_response(response);
                         None
                     }
                     Ok(None) => Some("the stream ended".to_string()),
                     Err(status) => Some(status.to_string()),
                 };
-                let is_over = ended.is_some();
-                record.lock().expect("no panic").ended = ended;
-                news.notify_waiters();
-                news.notify_one();
-                if is_over {
+                let is_done = ended.is_some();
+                log.lock().expect("no panic").close_reason = ended;
+                updated.notify_waiters();
+                updated.notify_one();
+                if is_done {
                     break;
                 }
             }
@@ -110,43 +110,43 @@ impl Watches {
 
     /// Creates a watcher and waits for the answer, so that what is written next is after it on both servers.
     pub(super) async fn create(&self, request: pb::WatchCreateRequest) {
-        let answers = {
-            let mut record = self.record.lock().expect("no panic");
-            record.fragments.insert(request.watch_id, request.fragment);
-            record.answers
+        let acks = {
+            let mut log = self.log.lock().expect("no panic");
+            log.fragments.insert(request.watch_id, request.fragment);
+            log.acks
         };
         self.send(RequestUnion::CreateRequest(request)).await;
-        self.answered(answers).await;
+        self.wait_for_ack(acks).await;
     }
 
     /// Cancels a watcher and waits for the answer; an unknown id gets none.
     pub(super) async fn cancel(&self, watch_id: i64) {
-        let (answers, is_known) = {
-            let mut record = self.record.lock().expect("no panic");
-            (record.answers, record.known.remove(&watch_id))
+        let (acks, is_open) = {
+            let mut log = self.log.lock().expect("no panic");
+            (log.acks, log.open_ids.remove(&watch_id))
         };
         self.send(RequestUnion::CancelRequest(pb::WatchCancelRequest {
             watch_id,
         }))
         .await;
-        if is_known {
-            self.answered(answers).await;
+        if is_open {
+            self.wait_for_ack(acks).await;
         }
     }
 
     /// Waits until there are more answers than before. One that does not come shows when the rounds are compared.
-    async fn answered(&self, before: u64) {
+    async fn wait_for_ack(&self, before: u64) {
         let wait = async {
             loop {
-                let news = self.news.notified();
-                let is_answered = {
-                    let record = self.record.lock().expect("no panic");
-                    record.answers > before || record.ended.is_some()
+                let updated = self.updated.notified();
+                let is_acked = {
+                    let log = self.log.lock().expect("no panic");
+                    log.acks > before || log.close_reason.is_some()
                 };
-                if is_answered {
+                if is_acked {
                     return;
                 }
-                news.await;
+                updated.await;
             }
         };
         let _ = tokio::time::timeout(Duration::from_secs(5), wait).await;
@@ -154,68 +154,67 @@ impl Watches {
 
     /// How much each watcher was told.
     pub(super) fn counts(&self) -> BTreeMap<i64, usize> {
-        let record = self.record.lock().expect("no panic");
-        let mut counts: BTreeMap<_, _> = record
-            .told
+        let log = self.log.lock().expect("no panic");
+        let mut counts: BTreeMap<_, _> = log
+            .messages
             .iter()
-            .map(|(id, told)| (*id, told.len()))
+            .map(|(id, messages)| (*id, messages.len()))
             .collect();
-        counts.insert(-1, record.refused.len());
+        counts.insert(-1, log.rejected.len());
         counts
     }
 
     pub(super) fn sentinel_revision(&self) -> i64 {
-        self.record.lock().expect("no panic").sentinel_revision
+        self.log.lock().expect("no panic").sentinel_revision
     }
 
-    pub(super) fn trouble(&self) -> Vec<String> {
-        let record = self.record.lock().expect("no panic");
-        record
-            .broken
+    pub(super) fn errors(&self) -> Vec<String> {
+        let log = self.log.lock().expect("no panic");
+        log.violations
             .iter()
             .cloned()
-            .chain(record.ended.clone())
+            .chain(log.close_reason.clone())
             .collect()
     }
 
     pub(super) async fn changed(&self) {
-        self.news.notified().await;
+        self.updated.notified().await;
     }
 
     /// Takes what was told since the last time.
-    pub(super) fn take(&self) -> (BTreeMap<i64, Vec<Told>>, Vec<String>) {
-        let mut record = self.record.lock().expect("no panic");
+    pub(super) fn take(&self) -> (BTreeMap<i64, Vec<WatchMessage>>, Vec<String>) {
+        let mut log = self.log.lock().expect("no panic");
         (
-            std::mem::take(&mut record.told),
-            std::mem::take(&mut record.refused),
+            std::mem::take(&mut log.messages),
+            std::mem::take(&mut log.rejected),
         )
     }
 }
 
-impl Record {
-    fn take(&mut self, response: pb::WatchResponse) {
+impl StreamLog {
+    fn on_response(&mut self, response: pb::WatchResponse) {
         let id = response.watch_id;
-        if id == SENTINEL {
+        if id == SENTINEL_WATCH_ID {
             if let Some(event) = response.events.last() {
                 self.sentinel_revision = event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
             }
             return;
         }
-        self.answers += u64::from(response.created || response.canceled);
+        self.acks += u64::from(response.created || response.canceled);
         if id == -1 {
-            self.refused.push(response.cancel_reason);
+            self.rejected.push(response.cancel_reason);
             return;
         }
         self.check_atomic(&response);
-        let told = self.told.entry(id).or_default();
+        let messages = self.messages.entry(id).or_default();
         if response.created {
-            self.known.insert(id);
-            told.push(Told::Created);
+            self.open_ids.insert(id);
+            messages.push(WatchMessage::Created);
         }
-        told.extend(response.events.into_iter().map(Told::Event));
+        messages.extend(response.events.into_iter().map(WatchMessage::Event));
         if response.canceled {
             let compact_revision = response.compact_revision;
-            told.push(Told::Canceled {
+            messages.push(WatchMessage::Canceled {
                 compact_revision,
                 reason: response.cancel_reason,
             });
@@ -240,7 +239,7 @@ impl Record {
         let previous = self.last_revision.insert(id, *last).unwrap_or(0);
         let may_continue = self.fragments.get(&id).copied().unwrap_or(false);
         if *first < previous || (*first == previous && !may_continue) || !revisions.is_sorted() {
-            self.broken.push(format!(
+            self.violations.push(format!(
                 "watch {id}: events out of order: revisions {first}..{last} arrived after revision {previous}"
             ));
         }

@@ -13,7 +13,7 @@ use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 
 /// Stands in a request for the id of the member that was added last, which only its server knows.
-pub(super) const GUEST: u64 = 0x0067_7565_7374;
+pub(super) const MEMBER_ID_PLACEHOLDER: u64 = 0x0067_7565_7374;
 
 /// A request for a method.
 #[derive(Clone, Debug, PartialEq)]
@@ -22,9 +22,9 @@ pub(super) struct Call {
     pub(super) method: String,
     pub(super) message: Bytes,
     /// Which member of a cluster gets it.
-    pub(super) to: usize,
+    pub(super) member: usize,
     /// The user that asks, where authentication is on. In a round without users it is off.
-    pub(super) by: Option<usize>,
+    pub(super) user: Option<usize>,
 }
 
 impl fmt::Display for Call {
@@ -34,8 +34,8 @@ impl fmt::Display for Call {
         for byte in &self.message {
             write!(f, "{byte:02x}")?;
         }
-        write!(f, "@{}", self.to)?;
-        self.by.map_or(Ok(()), |by| write!(f, "/{by}"))
+        write!(f, "@{}", self.member)?;
+        self.user.map_or(Ok(()), |user| write!(f, "/{user}"))
     }
 }
 
@@ -50,14 +50,14 @@ impl Call {
         let (method, rest) = text
             .split_once('=')
             .ok_or_else(|| format!("invalid call {text}: expected METHOD=HEX"))?;
-        let (digits, to) = rest.split_once('@').unwrap_or((rest, "0"));
-        let (to, by) = to
+        let (digits, member) = rest.split_once('@').unwrap_or((rest, "0"));
+        let (member, user) = member
             .split_once('/')
-            .map_or((to, None), |(to, by)| (to, Some(by)));
-        let to = to
+            .map_or((member, None), |(member, user)| (member, Some(user)));
+        let member = member
             .parse()
             .map_err(|_| format!("invalid call {text}: expected a member number after `@`"))?;
-        let by = by.map(str::parse).transpose();
+        let user = user.map(str::parse).transpose();
         let pairs = digits.as_bytes().chunks(2).map(|pair| {
             let pair = std::str::from_utf8(pair).unwrap_or_default();
             u8::from_str_radix(pair, 16)
@@ -66,8 +66,9 @@ impl Call {
         Ok(Self {
             method: method.to_owned(),
             message: pairs.collect::<Result<Vec<_>, _>>()?.into(),
-            to,
-            by: by.map_err(|_| format!("invalid call {text}: expected a user number after `/`"))?,
+            member,
+            user: user
+                .map_err(|_| format!("invalid call {text}: expected a user number after `/`"))?,
         })
     }
 }
@@ -148,11 +149,11 @@ const TTL: i64 = 100_000;
 const DEPTHS: [usize; 9] = [2, 3, 20, 33, 49, 60, 99, 127, 130];
 
 /// Makes calls.
-pub(super) struct Calls<'a> {
+pub(super) struct CallGenerator<'a> {
     pub(super) random: &'a mut SmallRng,
 }
 
-impl Calls<'_> {
+impl CallGenerator<'_> {
     pub(super) fn next(&mut self) -> (&'static str, Vec<u8>) {
         match self.random.random_range(0..1000) {
             0..240 => ("KV/Put", self.put().encode_to_vec()),
@@ -250,7 +251,7 @@ impl Calls<'_> {
 
     fn compare(&mut self) -> pb::Compare {
         let target = self.random.random_range(0..5);
-        let of = if self.chance(90) {
+        let union_variant = if self.chance(90) {
             target
         } else {
             self.random.random_range(0..6)
@@ -265,7 +266,7 @@ impl Calls<'_> {
             },
             key: self.key(),
             range_end: self.range_end(),
-            target_union: match of {
+            target_union: match union_variant {
                 0 => Some(TargetUnion::Version(number)),
                 1 => Some(TargetUnion::CreateRevision(number)),
                 2 => Some(TargetUnion::ModRevision(number)),
@@ -344,8 +345,8 @@ impl Calls<'_> {
             ),
             7..9 => {
                 let keys = self.chance(50);
-                let ask = pb::LeaseTimeToLiveRequest { id, keys };
-                ("Lease/LeaseTimeToLive", ask.encode_to_vec())
+                let request = pb::LeaseTimeToLiveRequest { id, keys };
+                ("Lease/LeaseTimeToLive", request.encode_to_vec())
             }
             _ => ("Lease/LeaseLeases", Vec::new()),
         }
@@ -360,7 +361,7 @@ impl Calls<'_> {
     }
 
     /// A user's name. There is no user called root, so that no call can turn authentication on.
-    fn user(&mut self) -> String {
+    fn user_name(&mut self) -> String {
         let name = self.name();
         if name == "root" { "a".to_owned() } else { name }
     }
@@ -399,7 +400,7 @@ impl Calls<'_> {
     }
 
     fn auth(&mut self) -> (&'static str, Vec<u8>) {
-        let (name, role) = (self.user(), self.name());
+        let (name, role) = (self.user_name(), self.name());
         match self.random.random_range(0..40) {
             0..8 => {
                 let options = self.pick(&[None, Some(false), Some(true), Some(true), Some(true)]);
@@ -489,7 +490,11 @@ impl Calls<'_> {
     fn cluster(&mut self) -> (&'static str, Vec<u8>) {
         let count = self.pick(&[1, 1, 1, 1, 1, 1, 2, 0]);
         let peer_urls: Vec<_> = (0..count).map(|_| self.pick(&URLS).to_owned()).collect();
-        let id = if self.chance(90) { GUEST } else { 7 };
+        let id = if self.chance(90) {
+            MEMBER_ID_PLACEHOLDER
+        } else {
+            7
+        };
         match self.random.random_range(0..20) {
             0..8 => {
                 let is_learner = true;
@@ -521,11 +526,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn calls_are_read_as_they_are_printed() {
+    fn call_round_trips_through_text() {
         let text = "KV/Put=0a016bff@2/1";
         let call = Call::parse(text).expect("a call");
         assert_eq!(&call.message[..], b"\x0a\x01k\xff");
-        assert_eq!((call.to, call.by), (2, Some(1)));
+        assert_eq!((call.member, call.user), (2, Some(1)));
         assert_eq!(call.to_string(), text);
         for bad in ["KV/Put", "KV/Put=0x", "KV/Put=00@a", "KV/Put=00@0/a"] {
             assert!(Call::parse(bad).is_err(), "{bad}");

@@ -10,7 +10,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};
 
 /// How long a server may take for one call: longer than its own limit for what has no majority.
-const ANSWER: Duration = Duration::from_secs(15);
+const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 const BUFFER_BYTES: usize = 8 * 1024;
 
 /// A connection to one member.
@@ -22,7 +22,7 @@ pub(super) struct Client {
 }
 
 /// What came back: the messages, or why there is none.
-pub(super) type Answer = Result<Vec<Bytes>, Status>;
+pub(super) type CallResult = Result<Vec<Bytes>, Status>;
 
 impl Client {
     pub(super) fn new(url: &str) -> Result<Self, String> {
@@ -35,26 +35,26 @@ impl Client {
     }
 
     /// One request to a method such as `KV/Put`, by root, and all that is answered.
-    pub(super) async fn call(&mut self, method: &str, message: Bytes) -> Answer {
-        self.call_by(Some(0), method, message).await
+    pub(super) async fn call(&mut self, method: &str, message: Bytes) -> CallResult {
+        self.call_as(Some(0), method, message).await
     }
 
     /// The same by one of the users that have logged in, or anonymously.
-    pub(super) async fn call_by(
+    pub(super) async fn call_as(
         &mut self,
         user: Option<usize>,
         method: &str,
         message: Bytes,
-    ) -> Answer {
+    ) -> CallResult {
         let token = user.and_then(|user| self.tokens.get(user)).cloned();
-        let called = tokio::time::timeout(ANSWER, self.try_call(token, method, message));
-        let late = |_| {
+        let called = tokio::time::timeout(CALL_TIMEOUT, self.try_call(token, method, message));
+        let timed_out = |_| {
             Err(Status::new(
                 Code::Unavailable,
-                format!("no response within {ANSWER:?}"),
+                format!("no response within {CALL_TIMEOUT:?}"),
             ))
         };
-        called.await.unwrap_or_else(late)
+        called.await.unwrap_or_else(timed_out)
     }
 
     async fn try_call(
@@ -62,7 +62,7 @@ impl Client {
         token: Option<MetadataValue<Ascii>>,
         method: &str,
         message: Bytes,
-    ) -> Answer {
+    ) -> CallResult {
         let path = PathAndQuery::try_from(format!("/etcdserverpb.{method}"));
         let path = path.map_err(|error| Status::unknown(error.to_string()))?;
         let unreachable = |error: tonic::transport::Error| Status::unavailable(error.to_string());
@@ -72,7 +72,7 @@ impl Client {
         if let Some(token) = token {
             request.metadata_mut().insert("token", token);
         }
-        let response = self.grpc.streaming(request, path, AsBytes).await?;
+        let response = self.grpc.streaming(request, path, PassthroughCodec).await?;
         let mut stream = response.into_inner();
         let mut messages = Vec::new();
         while let Some(message) = stream.message().await? {
@@ -83,17 +83,17 @@ impl Client {
 }
 
 /// Whether a call got no answer from its server, but from what lies between.
-pub(super) fn is_unanswered(answer: &Answer) -> bool {
-    let Err(status) = answer else { return false };
+pub(super) fn is_transport_error(result: &CallResult) -> bool {
+    let Err(status) = result else { return false };
     let is_local = std::error::Error::source(status).is_some();
     is_local || (status.code() == Code::Unavailable && !status.message().starts_with("etcdserver"))
 }
 
 /// The codec that does nothing.
 #[derive(Clone, Copy, Debug, Default)]
-struct AsBytes;
+struct PassthroughCodec;
 
-impl Codec for AsBytes {
+impl Codec for PassthroughCodec {
     type Encode = Bytes;
     type Decode = Bytes;
     type Encoder = Self;
@@ -108,7 +108,7 @@ impl Codec for AsBytes {
     }
 }
 
-impl Encoder for AsBytes {
+impl Encoder for PassthroughCodec {
     type Item = Bytes;
     type Error = Status;
 
@@ -122,7 +122,7 @@ impl Encoder for AsBytes {
     }
 }
 
-impl Decoder for AsBytes {
+impl Decoder for PassthroughCodec {
     type Item = Bytes;
     type Error = Status;
 

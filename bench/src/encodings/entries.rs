@@ -16,22 +16,22 @@ use super::schema::methods;
 use super::wire::{Field, Value, encode};
 
 /// The number of the header in an entry.
-const HEADER: u32 = 100;
+const HEADER_FIELD_NUMBER: u32 = 100;
 /// etcd's default.
 const TXN_OPERATIONS_MAX: usize = 128;
 
 /// A request by the API, entered by this member and by an etcd, which passes on what it does not know. Both entries have to
 /// mean what the API has read. `false` if the API refuses the request.
-fn is_read_back<M: Fields>(
+fn check_round_trip<M: Fields>(
     call: &Call,
     number: u32,
-    is_legal: impl FnOnce(&M) -> bool,
+    is_valid: impl FnOnce(&M) -> bool,
     fill: impl FnOnce(&mut pb::InternalRaftRequest, M),
 ) -> bool {
     let Ok(request) = decode::<M>(call.message.clone()) else {
         return false;
     };
-    if !is_legal(&request) {
+    if !is_valid(&request) {
         return false;
     }
     let mut internal = pb::InternalRaftRequest {
@@ -45,7 +45,7 @@ fn is_read_back<M: Fields>(
     }
     assert_eq!(entry::read(entry), Ok(Some(internal.clone())), "{call}");
     let fields = [
-        Field::new(HEADER, Value::Bytes(Vec::new())),
+        Field::new(HEADER_FIELD_NUMBER, Value::Bytes(Vec::new())),
         Field::new(number, Value::Bytes(call.message.to_vec())),
     ];
     let entry = Bytes::from(encode(&fields));
@@ -53,31 +53,31 @@ fn is_read_back<M: Fields>(
     true
 }
 
-fn is_call_read_back(call: &Call) -> bool {
+fn check_call_round_trip(call: &Call) -> bool {
     match call.method.as_str() {
-        "KV/Put" => is_read_back(
+        "KV/Put" => check_round_trip(
             call,
             4,
             |put| check_put(put).is_ok(),
             |entry, put| entry.put = Some(put),
         ),
         "KV/DeleteRange" => {
-            let is_legal = |delete: &pb::DeleteRangeRequest| check_delete_range(delete).is_ok();
-            is_read_back(call, 5, is_legal, |entry, delete| {
+            let is_valid = |delete: &pb::DeleteRangeRequest| check_delete_range(delete).is_ok();
+            check_round_trip(call, 5, is_valid, |entry, delete| {
                 entry.delete_range = Some(delete)
             })
         }
         "KV/Txn" => {
-            let is_legal = |txn: &pb::TxnRequest| check_txn(txn, TXN_OPERATIONS_MAX).is_ok();
-            is_read_back(call, 6, is_legal, |entry, txn| entry.txn = Some(txn))
+            let is_valid = |txn: &pb::TxnRequest| check_txn(txn, TXN_OPERATIONS_MAX).is_ok();
+            check_round_trip(call, 6, is_valid, |entry, txn| entry.txn = Some(txn))
         }
-        "Lease/LeaseGrant" => is_read_back(
+        "Lease/LeaseGrant" => check_round_trip(
             call,
             8,
             |_| true,
             |entry, grant| entry.lease_grant = Some(grant),
         ),
-        "Lease/LeaseRevoke" => is_read_back(
+        "Lease/LeaseRevoke" => check_round_trip(
             call,
             9,
             |_| true,
@@ -86,70 +86,73 @@ fn is_call_read_back(call: &Call) -> bool {
         "Auth/UserAdd" => {
             // The API has a password hashed, and never returns it.
             let fill = |entry: &mut pb::InternalRaftRequest, add| entry.auth_user_add = Some(add);
-            is_read_back(
+            check_round_trip(
                 call,
                 1100,
                 |add: &pb::AuthUserAddRequest| add.password.is_empty(),
                 fill,
             )
         }
-        "Auth/UserDelete" => is_read_back(
+        "Auth/UserDelete" => check_round_trip(
             call,
             1101,
             |_| true,
-            |entry, asked| entry.auth_user_delete = Some(asked),
+            |entry, request| entry.auth_user_delete = Some(request),
         ),
-        "Auth/UserGrantRole" => is_read_back(
+        "Auth/UserGrantRole" => check_round_trip(
             call,
             1104,
             |_| true,
-            |entry, asked| entry.auth_user_grant_role = Some(asked),
+            |entry, request| entry.auth_user_grant_role = Some(request),
         ),
-        "Auth/UserRevokeRole" => is_read_back(
+        "Auth/UserRevokeRole" => check_round_trip(
             call,
             1105,
             |_| true,
-            |entry, asked| entry.auth_user_revoke_role = Some(asked),
+            |entry, request| entry.auth_user_revoke_role = Some(request),
         ),
-        "Auth/RoleAdd" => is_read_back(
+        "Auth/RoleAdd" => check_round_trip(
             call,
             1200,
             |_| true,
-            |entry, asked| entry.auth_role_add = Some(asked),
+            |entry, request| entry.auth_role_add = Some(request),
         ),
-        "Auth/RoleDelete" => is_read_back(
+        "Auth/RoleDelete" => check_round_trip(
             call,
             1201,
             |_| true,
-            |entry, asked| entry.auth_role_delete = Some(asked),
+            |entry, request| entry.auth_role_delete = Some(request),
         ),
-        "Auth/RoleGrantPermission" => is_read_back(
+        "Auth/RoleGrantPermission" => check_round_trip(
             call,
             1203,
             |_| true,
-            |entry, asked| entry.auth_role_grant_permission = Some(asked),
+            |entry, request| entry.auth_role_grant_permission = Some(request),
         ),
-        "Auth/RoleRevokePermission" => is_read_back(
+        "Auth/RoleRevokePermission" => check_round_trip(
             call,
             1204,
             |_| true,
-            |entry, asked| entry.auth_role_revoke_permission = Some(asked),
+            |entry, request| entry.auth_role_revoke_permission = Some(request),
         ),
         _ => false,
     }
 }
 
 #[test]
-fn whatever_the_api_reads_is_read_back_from_the_log_by_either_kind_of_member() {
+fn accepted_requests_round_trip_through_raft_entries() {
     let methods = methods();
     let mut random = SmallRng::seed_from_u64(1);
-    let mut read = BTreeMap::<String, usize>::new();
+    let mut counts = BTreeMap::<String, usize>::new();
     for _ in 0..20_000 {
-        let call = super::next(&mut random, &methods, false);
-        if is_call_read_back(&call) {
-            *read.entry(call.method).or_default() += 1;
+        let call = super::random_call(&mut random, &methods, false);
+        if check_call_round_trip(&call) {
+            *counts.entry(call.method).or_default() += 1;
         }
     }
-    assert_eq!(read.len(), 13, "every kind of entry comes: {read:?}");
-    assert!(read["KV/Txn"] > 1000 && read["KV/Put"] > 1000, "{read:?}");
+    assert_eq!(counts.len(), 13, "every kind of entry comes: {counts:?}");
+    assert!(
+        counts["KV/Txn"] > 1000 && counts["KV/Put"] > 1000,
+        "{counts:?}"
+    );
 }

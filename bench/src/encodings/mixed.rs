@@ -9,22 +9,22 @@ use prost::Message as _;
 use quorate_proto::etcdserverpb as pb;
 use tempfile::TempDir;
 
-use super::accepted::{self, Outcome};
-use super::calls::{Call, GUEST};
-use super::client::{Client, is_unanswered};
-use super::pair::addressed;
+use super::calls::{Call, MEMBER_ID_PLACEHOLDER};
+use super::client::{Client, is_transport_error};
+use super::known_differences::{self, Outcome};
+use super::pair::substitute_member_id;
 use super::schema::Method;
-use super::{Difference, Stage, Tally, state};
+use super::{Difference, Harness, Stats, state};
 use crate::fleet::Fleet;
-use crate::fleet::crew::Crew;
-use quorate_sim_real::patience::until;
+use crate::fleet::client_pool::ClientPool;
+use quorate_sim_real::retry::until;
 use quorate_sim_real::server::Server;
 
 /// How long all members may take until they hold the same.
 const AGREEMENT: Duration = Duration::from_secs(10);
 
 /// The cluster.
-pub(super) struct Mixed<'a> {
+pub(super) struct MixedCluster<'a> {
     directory: &'a Path,
     methods: &'a BTreeMap<String, Method>,
     /// etcd and Quorate, which take turns.
@@ -32,7 +32,7 @@ pub(super) struct Mixed<'a> {
     running: Option<Running>,
     /// Whose turn it is to lead.
     leader: usize,
-    tally: Tally,
+    stats: Stats,
 }
 
 struct Running {
@@ -41,10 +41,10 @@ struct Running {
     _directory: TempDir,
     names: Vec<String>,
     clients: Vec<Client>,
-    guest: u64,
+    added_member_id: u64,
 }
 
-impl<'a> Mixed<'a> {
+impl<'a> MixedCluster<'a> {
     pub(super) fn new(
         directory: &'a Path,
         methods: &'a BTreeMap<String, Method>,
@@ -57,58 +57,63 @@ impl<'a> Mixed<'a> {
             servers: servers.into_iter().cycle().take(members).collect(),
             running: None,
             leader: 0,
-            tally: Tally::default(),
+            stats: Stats::default(),
         }
     }
 
-    async fn begin(&mut self, is_guarded: bool) -> Result<Running, String> {
+    async fn prepare_round(&mut self, with_auth: bool) -> Result<Running, String> {
         if let Some(mut running) = self.running.take()
-            && running.fleet.died().is_ok()
-            && running.begin_round(self.leader, is_guarded).await.is_ok()
+            && running.fleet.check_alive().is_ok()
+            && running.begin_round(self.leader, with_auth).await.is_ok()
         {
             return Ok(running);
         }
         let directory = TempDir::new_in(self.directory).map_err(|error| error.to_string())?;
-        let mut fleet = Fleet::new(directory.path(), None, Crew::new(0, Duration::ZERO, 0));
-        fleet.found(&self.servers).await?;
+        let mut fleet = Fleet::new(
+            directory.path(),
+            None,
+            ClientPool::new(0, Duration::ZERO, 0),
+        );
+        fleet.bootstrap(&self.servers).await?;
         let clients: Result<_, _> = fleet.urls().iter().map(|url| Client::new(url)).collect();
         let mut running = Running {
             names: fleet.names(),
             clients: clients?,
-            guest: GUEST,
+            added_member_id: MEMBER_ID_PLACEHOLDER,
             fleet,
             _directory: directory,
         };
-        running.begin_round(self.leader, is_guarded).await?;
+        running.begin_round(self.leader, with_auth).await?;
         Ok(running)
     }
 
     /// What a member that has ended means: `None` if an etcd has ended by a fault that is known.
-    async fn judge_end(
+    async fn classify_exit(
         &mut self,
         calls: &[Call],
         index: usize,
-        place: usize,
-        words: String,
+        member: usize,
+        output: String,
     ) -> Result<Option<Difference>, String> {
         let call = &calls[index];
-        let name = self.servers[place].name.clone();
-        let end = Outcome::Ended(words);
-        let has_asked_it = self.servers[call.to % self.servers.len()].is_etcd();
-        if self.servers[place].is_etcd() && has_asked_it {
-            let alive = Outcome::Answered(String::new());
-            if let Some(reason) = accepted::reason(call, &self.methods[&call.method], &end, &alive)
+        let name = self.servers[member].name.clone();
+        let exit = Outcome::Exited(output);
+        let was_sent_to_etcd = self.servers[call.member % self.servers.len()].is_etcd();
+        if self.servers[member].is_etcd() && was_sent_to_etcd {
+            let alive = Outcome::Succeeded(String::new());
+            if let Some(reason) =
+                known_differences::reason(call, &self.methods[&call.method], &exit, &alive)
             {
-                *self.tally.accepted.entry(reason).or_default() += 1;
+                *self.stats.accepted.entry(reason).or_default() += 1;
                 // Perhaps an earlier call, to another member, was the cause: then it happens again without this one.
-                return Box::pin(self.play(&calls[..index])).await;
+                return Box::pin(self.replay(&calls[..index])).await;
             }
         }
         Ok(Some(Difference {
-            calls: index + 1,
-            what: format!("member {} ({name}) exited unexpectedly", place + 1),
-            told: [
-                end.to_string(),
+            call_count: index + 1,
+            description: format!("member {} ({name}) exited unexpectedly", member + 1),
+            outcomes: [
+                exit.to_string(),
                 "the other members are still running".to_owned(),
             ],
         }))
@@ -117,14 +122,14 @@ impl<'a> Mixed<'a> {
 
 impl Running {
     /// Empties the cluster, gives the leadership to a member and turns authentication on if it is wanted.
-    async fn begin_round(&mut self, leader: usize, is_guarded: bool) -> Result<(), String> {
-        self.unguard().await?;
-        self.fleet.make_leader(&self.names[leader]).await?;
-        self.guest = GUEST;
-        let revision = state::empty(&mut self.clients[leader]).await?;
-        state::advance(&mut self.clients[leader], revision, revision + 1).await?;
-        if is_guarded {
-            state::guard(&mut self.clients[leader]).await?;
+    async fn begin_round(&mut self, leader: usize, with_auth: bool) -> Result<(), String> {
+        self.disable_auth().await?;
+        self.fleet.transfer_leadership(&self.names[leader]).await?;
+        self.added_member_id = MEMBER_ID_PLACEHOLDER;
+        let revision = state::clear(&mut self.clients[leader]).await?;
+        state::advance_revision(&mut self.clients[leader], revision, revision + 1).await?;
+        if with_auth {
+            state::enable_auth(&mut self.clients[leader]).await?;
         }
         let tokens = self.clients[leader].tokens.clone();
         for client in &mut self.clients {
@@ -134,8 +139,8 @@ impl Running {
     }
 
     /// The fleet is asked without a token whether its members serve.
-    async fn unguard(&mut self) -> Result<(), String> {
-        state::unguard(&mut self.clients[0]).await?;
+    async fn disable_auth(&mut self) -> Result<(), String> {
+        state::disable_auth(&mut self.clients[0]).await?;
         for client in &mut self.clients {
             client.tokens.clear();
         }
@@ -143,21 +148,25 @@ impl Running {
     }
 
     /// Waits until all members hold the same; otherwise, what two of them hold.
-    async fn agree(
+    async fn wait_for_convergence(
         &mut self,
         methods: &BTreeMap<String, Method>,
     ) -> Result<Option<[String; 2]>, String> {
         let mut last = None;
         let agreed = until("agreement", async || {
-            let mut told = Vec::new();
+            let mut states = Vec::new();
             for client in &mut self.clients {
-                told.push(state::told(client, methods, 0).await?);
+                states.push(state::dump(client, methods, 0).await?);
             }
-            last = told.iter().enumerate().skip(1).find_map(|(place, lines)| {
-                let (first, other) = state::first_difference(&told[0], lines)?;
-                let named = |place: usize, line: &str| format!("{}: {line}", self.names[place]);
-                Some([named(0, first), named(place, other)])
-            });
+            last = states
+                .iter()
+                .enumerate()
+                .skip(1)
+                .find_map(|(index, lines)| {
+                    let (first, other) = state::first_difference(&states[0], lines)?;
+                    let named = |index: usize, line: &str| format!("{}: {line}", self.names[index]);
+                    Some([named(0, first), named(index, other)])
+                });
             if last.is_some() {
                 Err(String::new())
             } else {
@@ -172,54 +181,56 @@ impl Running {
     }
 }
 
-impl Stage for Mixed<'_> {
-    async fn play(&mut self, calls: &[Call]) -> Result<Option<Difference>, String> {
-        let is_guarded = calls.iter().any(|call| call.by.is_some());
-        let mut running = self.begin(is_guarded).await?;
+impl Harness for MixedCluster<'_> {
+    async fn replay(&mut self, calls: &[Call]) -> Result<Option<Difference>, String> {
+        let with_auth = calls.iter().any(|call| call.user.is_some());
+        let mut running = self.prepare_round(with_auth).await?;
         for (index, call) in calls.iter().enumerate() {
-            let to = call.to % running.clients.len();
-            let message = addressed(call, running.guest);
-            let answer = running.clients[to]
-                .call_by(call.by, &call.method, message)
+            let target = call.member % running.clients.len();
+            let message = substitute_member_id(call, running.added_member_id);
+            let response = running.clients[target]
+                .call_as(call.user, &call.method, message)
                 .await;
-            if let Err(status) = &answer {
+            if let Err(status) = &response {
                 let message = status.message().to_owned();
-                *self.tally.refusals.entry(message).or_default() += 1;
+                *self.stats.rejections.entry(message).or_default() += 1;
             }
-            if is_unanswered(&answer) {
-                let ended = until("waiting for a member to exit", async || {
-                    running.fleet.ended().ok_or_else(String::new)
+            if is_transport_error(&response) {
+                let exit = until("waiting for a member to exit", async || {
+                    running.fleet.exited_member().ok_or_else(String::new)
                 });
-                let _ = tokio::time::timeout(Duration::from_secs(2), ended).await;
+                let _ = tokio::time::timeout(Duration::from_secs(2), exit).await;
             }
-            if let Some((place, words)) = running.fleet.ended() {
+            if let Some((exited, output)) = running.fleet.exited_member() {
                 drop(running);
-                return self.judge_end(calls, index, place, words).await;
+                return self.classify_exit(calls, index, exited, output).await;
             }
-            if let (Ok(messages), "Cluster/MemberAdd") = (&answer, call.method.as_str()) {
+            if let (Ok(messages), "Cluster/MemberAdd") = (&response, call.method.as_str()) {
                 let added = messages.first().cloned().unwrap_or_default();
                 let added = pb::MemberAddResponse::decode(added).unwrap_or_default();
-                running.guest = added.member.map_or(GUEST, |member| member.id);
+                running.added_member_id = added
+                    .member
+                    .map_or(MEMBER_ID_PLACEHOLDER, |member| member.id);
             }
         }
-        let differ = running.agree(self.methods).await;
-        if let Some((place, words)) = running.fleet.ended() {
+        let divergence = running.wait_for_convergence(self.methods).await;
+        if let Some((exited, output)) = running.fleet.exited_member() {
             drop(running);
             let last = calls.len().saturating_sub(1);
-            return self.judge_end(calls, last, place, words).await;
+            return self.classify_exit(calls, last, exited, output).await;
         }
-        let differ = differ?;
-        if differ.is_none() {
+        let divergence = divergence?;
+        if divergence.is_none() {
             self.running = Some(running);
         }
-        Ok(differ.map(|told| Difference {
-            calls: calls.len(),
-            what: "the members' data differs".to_owned(),
-            told,
+        Ok(divergence.map(|states| Difference {
+            call_count: calls.len(),
+            description: "the members' data differs".to_owned(),
+            outcomes: states,
         }))
     }
 
-    fn turn(&mut self) {
+    fn rotate_leader(&mut self) {
         self.leader = (self.leader + 1) % self.servers.len();
     }
 
@@ -228,22 +239,22 @@ impl Stage for Mixed<'_> {
         let Some(mut running) = self.running.take() else {
             return Ok(None);
         };
-        running.unguard().await?;
+        running.disable_auth().await?;
         for name in running.names.clone() {
             running.fleet.stop(&name).await?;
             running.fleet.start(&name).await?;
-            if let Some(told) = running.agree(self.methods).await? {
+            if let Some(states) = running.wait_for_convergence(self.methods).await? {
                 return Ok(Some(Difference {
-                    calls: 0,
-                    what: format!("{name} has different data after a restart"),
-                    told,
+                    call_count: 0,
+                    description: format!("{name} has different data after a restart"),
+                    outcomes: states,
                 }));
             }
         }
         Ok(None)
     }
 
-    fn tally(&self) -> &Tally {
-        &self.tally
+    fn stats(&self) -> &Stats {
+        &self.stats
     }
 }

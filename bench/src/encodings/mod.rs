@@ -5,13 +5,13 @@
 //! played on a stage: one member of each kind, whose answers are compared (`pair`), or one cluster of both (`mixed`). A
 //! difference that has no reason in `accepted` is made as small as it gets (`shrink`) and ends the run.
 
-mod accepted;
 mod calls;
 mod client;
 #[cfg(test)]
 mod entries;
+mod known_differences;
 mod mixed;
-mod oddities;
+mod mutations;
 mod pair;
 mod schema;
 mod shrink;
@@ -27,16 +27,16 @@ use clap::Args;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-use calls::{Call, Calls};
-use mixed::Mixed;
-use oddities::Oddities;
-use pair::Pair;
+use calls::{Call, CallGenerator};
+use mixed::MixedCluster;
+use mutations::Mutator;
+use pair::ServerPair;
 use quorate_sim_real::network;
 use quorate_sim_real::server::Server;
-use schema::{Method, methods, shown};
+use schema::{Method, format_request, methods};
 
 /// One round of so many has authentication on.
-const GUARDED: u32 = 4;
+const AUTH_ROUND_ONE_IN: u32 = 4;
 
 /// What is asked, and which member.
 #[derive(Args)]
@@ -70,54 +70,54 @@ pub(crate) struct Options {
 }
 
 /// Where calls are played.
-trait Stage {
+trait Harness {
     /// Plays calls on servers that hold nothing, and says what first differed without a reason.
-    async fn play(&mut self, calls: &[Call]) -> Result<Option<Difference>, String>;
+    async fn replay(&mut self, calls: &[Call]) -> Result<Option<Difference>, String>;
 
     /// Another member leads, if there is one.
-    fn turn(&mut self) {}
+    fn rotate_leader(&mut self) {}
 
     /// Restarts what runs; it has to hold the same.
     async fn finish(&mut self) -> Result<Option<Difference>, String>;
 
-    fn tally(&self) -> &Tally;
+    fn stats(&self) -> &Stats;
 }
 
 /// What is counted beside differences.
 #[derive(Debug, Default)]
-struct Tally {
+struct Stats {
     /// Reasons for differences that are meant.
     accepted: BTreeMap<&'static str, u64>,
     /// What requests were refused with: by etcd, if each goes to both.
-    refusals: BTreeMap<String, u64>,
+    rejections: BTreeMap<String, u64>,
 }
 
 /// What differed.
 #[derive(Debug)]
 struct Difference {
     /// How many calls it took.
-    calls: usize,
-    what: String,
+    call_count: usize,
+    description: String,
     /// By etcd and ours, or by two members.
-    told: [String; 2],
+    outcomes: [String; 2],
 }
 
 impl Difference {
     /// What tells it from others, as far as its first words do.
-    fn kind(&self) -> String {
-        const WORDS_MAX: usize = 70;
-        let told = self.told.each_ref().map(|told| {
-            let told = told.chars().filter(|c| !c.is_ascii_digit());
-            told.take(WORDS_MAX).collect::<String>()
+    fn signature(&self) -> String {
+        const PREFIX_CHARS: usize = 70;
+        let outcome = self.outcomes.each_ref().map(|outcome| {
+            let outcome = outcome.chars().filter(|c| !c.is_ascii_digit());
+            outcome.take(PREFIX_CHARS).collect::<String>()
         });
-        format!("{}: {} | {}", self.what, told[0], told[1])
+        format!("{}: {} | {}", self.description, outcome[0], outcome[1])
     }
 }
 
 /// Runs the test; `true` if there was no difference without a reason.
 pub(crate) async fn run(options: &Options) -> Result<bool, String> {
     // Members dial the peer URLs that they are told, and some of those are strange.
-    network::enter_closed()?;
+    network::enter_loopback_only()?;
     let directory = tempfile::tempdir().map_err(|error| error.to_string())?;
     let methods = methods();
     let flags = [
@@ -130,80 +130,80 @@ pub(crate) async fn run(options: &Options) -> Result<bool, String> {
     let servers = [server(&options.etcd)?, server(&options.server)?];
     match options.members {
         None => {
-            let mut pair = Pair::new(directory.path(), &methods, servers);
+            let mut pair = ServerPair::new(directory.path(), &methods, servers);
             run_on(&mut pair, options, &methods).await
         }
         Some(members) => {
-            let mut mixed = Mixed::new(directory.path(), &methods, servers, members.into());
+            let mut mixed = MixedCluster::new(directory.path(), &methods, servers, members.into());
             run_on(&mut mixed, options, &methods).await
         }
     }
 }
 
 async fn run_on(
-    stage: &mut impl Stage,
+    harness: &mut impl Harness,
     options: &Options,
     methods: &BTreeMap<String, Method>,
 ) -> Result<bool, String> {
-    let began = Instant::now();
+    let started = Instant::now();
     let mut random = SmallRng::seed_from_u64(options.seed);
     let mut counts = BTreeMap::<String, u64>::new();
-    let mut made = 0;
-    let mut rounds = given(options)?;
+    let mut sent = 0;
+    let mut rounds = rounds_from_args(options)?;
     // How often there was which difference, by its first words.
     let mut differences = BTreeMap::<String, u64>::new();
-    while made < options.requests && differences.len() < options.differences_max {
+    while sent < options.requests && differences.len() < options.differences_max {
         let calls = match &mut rounds {
             Some(rounds) => match rounds.pop() {
                 Some(calls) => calls,
                 None => break,
             },
             None => {
-                let count = options.round.min(options.requests - made);
-                let is_guarded = random.random_ratio(1, GUARDED);
-                let calls = (0..count).map(|_| next(&mut random, methods, is_guarded));
+                let count = options.round.min(options.requests - sent);
+                let with_auth = random.random_ratio(1, AUTH_ROUND_ONE_IN);
+                let calls = (0..count).map(|_| random_call(&mut random, methods, with_auth));
                 calls.collect()
             }
         };
-        let mut played = calls.len();
-        if let Some(difference) = stage.play(&calls).await? {
-            played = difference.calls.min(calls.len());
-            let count = differences.entry(difference.kind()).or_default();
+        let mut executed = calls.len();
+        if let Some(difference) = harness.replay(&calls).await? {
+            executed = difference.call_count.min(calls.len());
+            let count = differences.entry(difference.signature()).or_default();
             *count += 1;
             if *count == 1 {
                 eprintln!(
-                    "found a difference after {made} requests: {}",
-                    difference.kind()
+                    "found a difference after {sent} requests: {}",
+                    difference.signature()
                 );
-                let calls = calls[..difference.calls].to_vec();
-                let (calls, difference) = shrink::shrink(stage, methods, calls, difference).await;
+                let calls = calls[..difference.call_count].to_vec();
+                let (calls, difference) = shrink::shrink(harness, methods, calls, difference).await;
                 print!("{}", report(options, methods, &calls, &difference));
             }
         }
-        stage.turn();
-        for call in &calls[..played] {
+        harness.rotate_leader();
+        for call in &calls[..executed] {
             *counts.entry(call.method.clone()).or_default() += 1;
         }
-        let before = made;
-        made += played as u64;
-        if before / 5000 != made / 5000 {
-            eprintln!("{made} requests, {:.0?}", began.elapsed());
+        let before = sent;
+        sent += executed as u64;
+        if before / 5000 != sent / 5000 {
+            eprintln!("{sent} requests, {:.0?}", started.elapsed());
         }
     }
-    if let Some(difference) = stage.finish().await? {
-        differences.insert(difference.kind(), 1);
+    if let Some(difference) = harness.finish().await? {
+        differences.insert(difference.signature(), 1);
         print!("{}", report(options, methods, &[], &difference));
     }
-    println!("{made} requests in {:.1?}", began.elapsed());
+    println!("{sent} requests in {:.1?}", started.elapsed());
     for (method, count) in &counts {
         println!("  {count:>8}  {method}");
     }
     println!("refused:");
-    for (message, count) in &stage.tally().refusals {
+    for (message, count) in &harness.stats().rejections {
         println!("  {count:>8}  {message}");
     }
     println!("known differences:");
-    for (reason, count) in &stage.tally().accepted {
+    for (reason, count) in &harness.stats().accepted {
         println!("  {count:>8}  {reason}");
     }
     println!(
@@ -217,7 +217,7 @@ async fn run_on(
 }
 
 /// The requests of the command line, once for each member that may lead.
-fn given(options: &Options) -> Result<Option<Vec<Vec<Call>>>, String> {
+fn rounds_from_args(options: &Options) -> Result<Option<Vec<Vec<Call>>>, String> {
     if options.calls.is_empty() {
         return Ok(None);
     }
@@ -227,15 +227,15 @@ fn given(options: &Options) -> Result<Option<Vec<Vec<Call>>>, String> {
 }
 
 /// A random call, in the name of a user if authentication is on.
-fn next(random: &mut SmallRng, methods: &BTreeMap<String, Method>, is_guarded: bool) -> Call {
-    let (method, message) = Calls { random }.next();
-    let message = Oddities { random }.apply(message, &methods[method].request);
+fn random_call(random: &mut SmallRng, methods: &BTreeMap<String, Method>, with_auth: bool) -> Call {
+    let (method, message) = CallGenerator { random }.next();
+    let message = Mutator { random }.apply(message, &methods[method].request);
     Call {
         method: method.to_owned(),
         message: Bytes::from(message),
-        to: random.random_range(0..9),
+        member: random.random_range(0..9),
         // The last of them has no token.
-        by: is_guarded.then(|| [0, 0, 0, 1, 1, 2, 2, 3][random.random_range(0..8)]),
+        user: with_auth.then(|| [0, 0, 0, 1, 1, 2, 2, 3][random.random_range(0..8)]),
     }
 }
 
@@ -246,17 +246,17 @@ fn report(
     calls: &[Call],
     difference: &Difference,
 ) -> String {
-    let mut text = format!("DIFFERENCE: {}\n", difference.what);
-    for told in &difference.told {
-        text += &format!("  {}\n", shortened(told));
+    let mut text = format!("DIFFERENCE: {}\n", difference.description);
+    for outcome in &difference.outcomes {
+        text += &format!("  {}\n", truncated(outcome));
     }
     for call in calls {
         let request = &methods[&call.method].request;
         text += &format!(
             "{}@{} {}\n",
             call.method,
-            call.to,
-            shown(&call.message, request)
+            call.member,
+            format_request(&call.message, request)
         );
     }
     let members = options
@@ -272,10 +272,10 @@ fn report(
 }
 
 /// Long answers are the same for the most part.
-fn shortened(told: &str) -> String {
-    const SHOWN_MAX: usize = 2000;
-    match told.char_indices().nth(SHOWN_MAX) {
-        Some((end, _)) => format!("{} ...", &told[..end]),
-        None => told.to_owned(),
+fn truncated(outcome: &str) -> String {
+    const CHARS_MAX: usize = 2000;
+    match outcome.char_indices().nth(CHARS_MAX) {
+        Some((end, _)) => format!("{} ...", &outcome[..end]),
+        None => outcome.to_owned(),
     }
 }

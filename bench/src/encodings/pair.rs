@@ -10,42 +10,42 @@ use prost::Message as _;
 use quorate_proto::etcdserverpb as pb;
 use tempfile::TempDir;
 
-use super::accepted::{self, Outcome};
-use super::calls::{Call, GUEST};
-use super::client::{Answer, Client, is_unanswered};
-use super::schema::{Method, comparable};
+use super::calls::{Call, MEMBER_ID_PLACEHOLDER};
+use super::client::{CallResult, Client, is_transport_error};
+use super::known_differences::{self, Outcome};
+use super::schema::{Method, normalize};
 use super::wire::{Field, Value, encode, parse};
-use super::{Difference, Stage, Tally, state};
+use super::{Difference, Harness, Stats, state};
 use crate::fleet::Fleet;
-use crate::fleet::crew::Crew;
-use quorate_sim_real::patience::until;
+use crate::fleet::client_pool::ClientPool;
+use quorate_sim_real::retry::until;
 use quorate_sim_real::server::Server;
 
 /// A lease that ends sooner is revoked at once: clocks decide nothing.
 const TTL_MIN: i64 = 1000;
 
 /// The two servers.
-pub(super) struct Pair<'a> {
+pub(super) struct ServerPair<'a> {
     directory: &'a Path,
     methods: &'a BTreeMap<String, Method>,
     /// etcd and Quorate.
     servers: [Server; 2],
-    running: Option<[Side; 2]>,
-    tally: Tally,
+    running: Option<[RunningServer; 2]>,
+    stats: Stats,
 }
 
 /// One of them.
-struct Side {
+struct RunningServer {
     fleet: Fleet,
     /// Its data and log; they go with it.
     _directory: TempDir,
     client: Client,
     /// The id of the member that was added last.
-    guest: u64,
-    auth_base: u64,
+    added_member_id: u64,
+    initial_auth_revision: u64,
 }
 
-impl<'a> Pair<'a> {
+impl<'a> ServerPair<'a> {
     pub(super) fn new(
         directory: &'a Path,
         methods: &'a BTreeMap<String, Method>,
@@ -56,162 +56,169 @@ impl<'a> Pair<'a> {
             methods,
             servers,
             running: None,
-            tally: Tally::default(),
+            stats: Stats::default(),
         }
     }
 
     /// Both without any data, started anew if one has ended.
-    async fn begin(&mut self, is_guarded: bool) -> Result<[Side; 2], String> {
-        if let Some(mut sides) = self.running.take()
-            && begin_round(&mut sides, is_guarded).await.is_ok()
+    async fn prepare_round(&mut self, with_auth: bool) -> Result<[RunningServer; 2], String> {
+        if let Some(mut servers) = self.running.take()
+            && begin_round(&mut servers, with_auth).await.is_ok()
         {
-            return Ok(sides);
+            return Ok(servers);
         }
         let [etcd, ours] = &self.servers;
         let (etcd, ours) = tokio::join!(
-            Side::start(self.directory, etcd),
-            Side::start(self.directory, ours)
+            RunningServer::start(self.directory, etcd),
+            RunningServer::start(self.directory, ours)
         );
-        let mut sides = [etcd?, ours?];
-        begin_round(&mut sides, is_guarded).await?;
-        Ok(sides)
+        let mut servers = [etcd?, ours?];
+        begin_round(&mut servers, with_auth).await?;
+        Ok(servers)
     }
 
     /// What both hold after a round, as the index after its last call.
     async fn compare_states(
         &self,
-        sides: &mut [Side; 2],
+        servers: &mut [RunningServer; 2],
         calls: &[Call],
     ) -> Result<Option<Difference>, String> {
-        let [etcd, ours] = sides;
+        let [etcd, ours] = servers;
         let (etcd, ours) = tokio::join!(
-            state::told(&mut etcd.client, self.methods, etcd.auth_base),
-            state::told(&mut ours.client, self.methods, ours.auth_base),
+            state::dump(&mut etcd.client, self.methods, etcd.initial_auth_revision),
+            state::dump(&mut ours.client, self.methods, ours.initial_auth_revision),
         );
         let (etcd, ours) = (etcd?, ours?);
         let found = state::first_difference(&etcd, &ours);
         Ok(found.map(|(etcd, ours)| Difference {
-            calls: calls.len(),
-            what: "the servers' data differs after the round".to_owned(),
-            told: [etcd.to_owned(), ours.to_owned()],
+            call_count: calls.len(),
+            description: "the servers' data differs after the round".to_owned(),
+            outcomes: [etcd.to_owned(), ours.to_owned()],
         }))
     }
 }
 
-impl Stage for Pair<'_> {
-    async fn play(&mut self, calls: &[Call]) -> Result<Option<Difference>, String> {
-        let is_guarded = calls.iter().any(|call| call.by.is_some());
-        let mut sides = self.begin(is_guarded).await?;
+impl Harness for ServerPair<'_> {
+    async fn replay(&mut self, calls: &[Call]) -> Result<Option<Difference>, String> {
+        let with_auth = calls.iter().any(|call| call.user.is_some());
+        let mut servers = self.prepare_round(with_auth).await?;
         for (index, call) in calls.iter().enumerate() {
             let method = &self.methods[&call.method];
-            let [etcd, ours] = &mut sides;
+            let [etcd, ours] = &mut servers;
             let (etcd, ours) = tokio::join!(etcd.call(call, method), ours.call(call, method));
-            if let Outcome::Refused(_, message) = &etcd {
-                *self.tally.refusals.entry(message.clone()).or_default() += 1;
+            if let Outcome::Rejected(_, message) = &etcd {
+                *self.stats.rejections.entry(message.clone()).or_default() += 1;
             }
-            if etcd == ours && !matches!(etcd, Outcome::Ended(_)) {
+            if etcd == ours && !matches!(etcd, Outcome::Exited(_)) {
                 continue;
             }
-            if let Some(reason) = accepted::reason(call, method, &etcd, &ours) {
-                *self.tally.accepted.entry(reason).or_default() += 1;
-                if etcd.is_refused() && ours.is_refused() {
+            if let Some(reason) = known_differences::reason(call, method, &etcd, &ours) {
+                *self.stats.accepted.entry(reason).or_default() += 1;
+                if etcd.is_rejected() && ours.is_rejected() {
                     continue;
                 }
                 // What they hold may differ from here on.
-                self.running = Some(sides);
-                sides = self.begin(is_guarded).await?;
+                self.running = Some(servers);
+                servers = self.prepare_round(with_auth).await?;
                 continue;
             }
-            self.running = Some(sides);
+            self.running = Some(servers);
             return Ok(Some(Difference {
-                calls: index + 1,
-                what: call.method.clone(),
-                told: [etcd.to_string(), ours.to_string()],
+                call_count: index + 1,
+                description: call.method.clone(),
+                outcomes: [etcd.to_string(), ours.to_string()],
             }));
         }
-        let difference = self.compare_states(&mut sides, calls).await;
-        self.running = Some(sides);
+        let difference = self.compare_states(&mut servers, calls).await;
+        self.running = Some(servers);
         difference
     }
 
-    fn tally(&self) -> &Tally {
-        &self.tally
+    fn stats(&self) -> &Stats {
+        &self.stats
     }
 
     async fn finish(&mut self) -> Result<Option<Difference>, String> {
-        let Some(mut sides) = self.running.take() else {
+        let Some(mut servers) = self.running.take() else {
             return Ok(None);
         };
-        if sides.iter_mut().any(|side| side.fleet.died().is_err()) {
+        if servers
+            .iter_mut()
+            .any(|server| server.fleet.check_alive().is_err())
+        {
             // That was reported.
             return Ok(None);
         }
-        for side in &mut sides {
-            state::unguard(&mut side.client).await?;
-            let name = side.fleet.names().remove(0);
-            side.fleet.stop(&name).await?;
-            side.fleet.start(&name).await?;
+        for server in &mut servers {
+            state::disable_auth(&mut server.client).await?;
+            let name = server.fleet.names().remove(0);
+            server.fleet.stop(&name).await?;
+            server.fleet.start(&name).await?;
         }
-        self.compare_states(&mut sides, &[]).await
+        self.compare_states(&mut servers, &[]).await
     }
 }
 
 /// Empties both, at the same revision, and turns authentication on if it is wanted.
-async fn begin_round(sides: &mut [Side; 2], is_guarded: bool) -> Result<(), String> {
-    let [etcd, ours] = sides;
-    let (etcd_at, ours_at) = tokio::join!(
-        state::empty(&mut etcd.client),
-        state::empty(&mut ours.client)
+async fn begin_round(servers: &mut [RunningServer; 2], with_auth: bool) -> Result<(), String> {
+    let [etcd, ours] = servers;
+    let (etcd_revision, ours_revision) = tokio::join!(
+        state::clear(&mut etcd.client),
+        state::clear(&mut ours.client)
     );
-    let (etcd_at, ours_at) = (etcd_at?, ours_at?);
-    let target = etcd_at.max(ours_at) + 1;
+    let (etcd_revision, ours_revision) = (etcd_revision?, ours_revision?);
+    let target = etcd_revision.max(ours_revision) + 1;
     let (etcd_done, ours_done) = tokio::join!(
-        state::advance(&mut etcd.client, etcd_at, target),
-        state::advance(&mut ours.client, ours_at, target),
+        state::advance_revision(&mut etcd.client, etcd_revision, target),
+        state::advance_revision(&mut ours.client, ours_revision, target),
     );
     etcd_done.and(ours_done)?;
-    for side in sides {
-        side.auth_base = state::auth_revision(&mut side.client).await?;
-        side.guest = GUEST;
-        if is_guarded {
-            state::guard(&mut side.client).await?;
+    for server in servers {
+        server.initial_auth_revision = state::auth_revision(&mut server.client).await?;
+        server.added_member_id = MEMBER_ID_PLACEHOLDER;
+        if with_auth {
+            state::enable_auth(&mut server.client).await?;
         }
     }
     Ok(())
 }
 
-impl Side {
+impl RunningServer {
     async fn start(directory: &Path, server: &Server) -> Result<Self, String> {
         let directory = TempDir::new_in(directory).map_err(|error| error.to_string())?;
-        let mut fleet = Fleet::new(directory.path(), None, Crew::new(0, Duration::ZERO, 0));
-        fleet.found(std::slice::from_ref(server)).await?;
+        let mut fleet = Fleet::new(
+            directory.path(),
+            None,
+            ClientPool::new(0, Duration::ZERO, 0),
+        );
+        fleet.bootstrap(std::slice::from_ref(server)).await?;
         let client = Client::new(&fleet.urls()[0])?;
         Ok(Self {
             fleet,
             _directory: directory,
             client,
-            guest: GUEST,
-            auth_base: 0,
+            added_member_id: MEMBER_ID_PLACEHOLDER,
+            initial_auth_revision: 0,
         })
     }
 
     async fn call(&mut self, call: &Call, method: &Method) -> Outcome {
-        let message = addressed(call, self.guest);
-        let answer = self.client.call_by(call.by, &call.method, message).await;
-        if is_unanswered(&answer) {
+        let message = substitute_member_id(call, self.added_member_id);
+        let result = self.client.call_as(call.user, &call.method, message).await;
+        if is_transport_error(&result) {
             // A process that ends closes its connections first.
-            let ended = until("waiting for a member to exit", async || {
-                self.fleet.ended().ok_or_else(String::new)
+            let exit = until("waiting for a member to exit", async || {
+                self.fleet.exited_member().ok_or_else(String::new)
             });
-            let ended = tokio::time::timeout(Duration::from_secs(2), ended).await;
-            if let Ok(Ok((_, words))) = ended {
-                return Outcome::Ended(words);
+            let exit = tokio::time::timeout(Duration::from_secs(2), exit).await;
+            if let Ok(Ok((_, output))) = exit {
+                return Outcome::Exited(output);
             }
         }
-        if let Ok(messages) = &answer {
+        if let Ok(messages) = &result {
             self.follow_up(&call.method, messages).await;
         }
-        outcome(&answer, method)
+        outcome(&result, method)
     }
 
     /// Remembers a new guest, and ends a lease that would end by itself.
@@ -222,7 +229,9 @@ impl Side {
         match method {
             "Cluster/MemberAdd" => {
                 let added = pb::MemberAddResponse::decode(message).unwrap_or_default();
-                self.guest = added.member.map_or(GUEST, |member| member.id);
+                self.added_member_id = added
+                    .member
+                    .map_or(MEMBER_ID_PLACEHOLDER, |member| member.id);
             }
             "Lease/LeaseGrant" => {
                 let granted = pb::LeaseGrantResponse::decode(message).unwrap_or_default();
@@ -238,7 +247,7 @@ impl Side {
 
 /// The message as a server gets it: with the id of its own guest, which stands outermost, where no length counts it. An
 /// added member is a learner, whatever the message says before: a voter that never comes would leave no majority.
-pub(super) fn addressed(call: &Call, guest: u64) -> Bytes {
+pub(super) fn substitute_member_id(call: &Call, added_member_id: u64) -> Bytes {
     if call.service() != "Cluster" {
         return call.message.clone();
     }
@@ -246,8 +255,8 @@ pub(super) fn addressed(call: &Call, guest: u64) -> Bytes {
         return call.message.clone();
     };
     for field in &mut fields {
-        if field.value == Value::Varint(GUEST) {
-            field.value = Value::Varint(guest);
+        if field.value == Value::Varint(MEMBER_ID_PLACEHOLDER) {
+            field.value = Value::Varint(added_member_id);
         }
     }
     if call.method == "Cluster/MemberAdd" {
@@ -256,14 +265,14 @@ pub(super) fn addressed(call: &Call, guest: u64) -> Bytes {
     encode(&fields).into()
 }
 
-fn outcome(answer: &Answer, method: &Method) -> Outcome {
-    match answer {
+fn outcome(result: &CallResult, method: &Method) -> Outcome {
+    match result {
         Ok(messages) => {
-            let told = messages
+            let texts = messages
                 .iter()
-                .map(|message| comparable(message, &method.response));
-            Outcome::Answered(told.collect::<Vec<_>>().join(" "))
+                .map(|message| normalize(message, &method.response));
+            Outcome::Succeeded(texts.collect::<Vec<_>>().join(" "))
         }
-        Err(status) => Outcome::Refused(status.code(), status.message().to_owned()),
+        Err(status) => Outcome::Rejected(status.code(), status.message().to_owned()),
     }
 }

@@ -9,9 +9,9 @@ use super::wire::{Field, Value, parse};
 /// The services whose calls are made.
 const SERVICES: [&str; 5] = ["KV", "Lease", "Auth", "Cluster", "Maintenance"];
 /// Bytes of a value that are shown.
-const SHOWN_BYTES_MAX: usize = 60;
+const QUOTED_BYTES_MAX: usize = 60;
 /// Servers choose lease ids above this; those of the generator are smaller.
-pub(super) const CHOSEN_LEASE_MIN: u64 = 1 << 40;
+pub(super) const SERVER_LEASE_ID_MIN: u64 = 1 << 40;
 
 /// The messages of one method.
 #[derive(Clone, Debug)]
@@ -39,23 +39,23 @@ pub(super) fn methods() -> BTreeMap<String, Method> {
 
 /// Bytes as a reader sees them.
 pub(super) fn quoted(bytes: &[u8]) -> String {
-    if bytes.len() <= SHOWN_BYTES_MAX {
+    if bytes.len() <= QUOTED_BYTES_MAX {
         return format!("\"{}\"", bytes.escape_ascii());
     }
-    let head = &bytes[..SHOWN_BYTES_MAX];
+    let head = &bytes[..QUOTED_BYTES_MAX];
     format!("\"{}\"... ({} bytes)", head.escape_ascii(), bytes.len())
 }
 
 /// A request with everything that is odd in it.
-pub(super) fn shown(bytes: &[u8], descriptor: &MessageDescriptor) -> String {
+pub(super) fn format_request(bytes: &[u8], descriptor: &MessageDescriptor) -> String {
     match parse(bytes, Some(descriptor)) {
-        Some(fields) => format!("{{{}}}", shown_fields(&fields, Some(descriptor))),
+        Some(fields) => format!("{{{}}}", format_fields(&fields, Some(descriptor))),
         None => format!("malformed message: {}", quoted(bytes)),
     }
 }
 
-fn shown_fields(fields: &[Field], descriptor: Option<&MessageDescriptor>) -> String {
-    let shown = fields.iter().map(|field| {
+fn format_fields(fields: &[Field], descriptor: Option<&MessageDescriptor>) -> String {
+    let formatted = fields.iter().map(|field| {
         let known = descriptor.and_then(|descriptor| descriptor.get_field(field.number));
         let kind = known.as_ref().map(|known| known.kind());
         let is_bytes = matches!(kind, Some(Kind::String | Kind::Bytes | Kind::Message(_)));
@@ -67,13 +67,13 @@ fn shown_fields(fields: &[Field], descriptor: Option<&MessageDescriptor>) -> Str
             Value::Fixed32(number) => format!("fixed32 {number}"),
             Value::Bytes(content) if is_bytes => quoted(content),
             Value::Bytes(content) => format!("bytes {}", quoted(content)),
-            Value::Group(inner) => format!("group {{{}}}", shown_fields(inner, None)),
+            Value::Group(inner) => format!("group {{{}}}", format_fields(inner, None)),
             Value::Message(inner) => {
                 let message = match &kind {
                     Some(Kind::Message(message)) => Some(message),
                     _ => None,
                 };
-                format!("{{{}}}", shown_fields(inner, message))
+                format!("{{{}}}", format_fields(inner, message))
             }
         };
         let padding = match field.tag_padding + field.padding {
@@ -82,19 +82,19 @@ fn shown_fields(fields: &[Field], descriptor: Option<&MessageDescriptor>) -> Str
         };
         format!("{name}: {value}{padding}")
     });
-    shown.collect::<Vec<_>>().join(", ")
+    formatted.collect::<Vec<_>>().join(", ")
 }
 
 /// An answer without what may differ between servers that do the same: ids that they choose, raft terms, what is left of
 /// a lease's time, and the order of what has none.
-pub(super) fn comparable(bytes: &[u8], descriptor: &MessageDescriptor) -> String {
+pub(super) fn normalize(bytes: &[u8], descriptor: &MessageDescriptor) -> String {
     let Some(fields) = parse(bytes, Some(descriptor)) else {
         return format!("malformed message: {}", quoted(bytes));
     };
-    comparable_fields(&fields, descriptor)
+    normalize_fields(&fields, descriptor)
 }
 
-fn comparable_fields(fields: &[Field], descriptor: &MessageDescriptor) -> String {
+fn normalize_fields(fields: &[Field], descriptor: &MessageDescriptor) -> String {
     // A member that runs has a name, and the URLs that were free when it was started.
     let is_running = descriptor.name() == "Member" && fields.iter().any(|field| field.number == 2);
     let mut parts: Vec<String> = Vec::new();
@@ -108,13 +108,13 @@ fn comparable_fields(fields: &[Field], descriptor: &MessageDescriptor) -> String
             | ("LeaseTimeToLiveResponse", "TTL", _) => continue,
             ("Member", "peerURLs" | "clientURLs", _) if is_running => continue,
             ("AuthenticateResponse", "token", _) => "a token".to_owned(),
-            (_, "ID", Value::Varint(id)) if (CHOSEN_LEASE_MIN..1 << 63).contains(id) => {
+            (_, "ID", Value::Varint(id)) if (SERVER_LEASE_ID_MIN..1 << 63).contains(id) => {
                 "chosen".to_owned()
             }
             (_, _, Value::Varint(number)) => (*number as i64).to_string(),
             (_, _, Value::Bytes(content)) => format!("\"{}\"", content.escape_ascii()),
             (_, _, Value::Message(inner)) => match known.kind() {
-                Kind::Message(message) => comparable_fields(inner, &message),
+                Kind::Message(message) => normalize_fields(inner, &message),
                 _ => continue,
             },
             (_, _, other) => format!("{other:?}"),
@@ -145,17 +145,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_odd_in_a_request_is_shown() {
+    fn formatted_request_shows_non_canonical_encoding() {
         let put = &methods()["KV/Put"].request;
         let bytes = b"\x0a\x01k\x12\x81\x00v\x08\x01\xa0\x06\x05";
         assert_eq!(
-            shown(bytes, put),
+            format_request(bytes, put),
             r#"{key: "k", value: "v" (+1 bytes), key: varint 1, 100: 5}"#
         );
     }
 
     #[test]
-    fn answers_are_compared_without_what_servers_choose() {
+    fn normalization_ignores_member_ids_and_order() {
         let list = |ids: [u64; 2], names: [&str; 2]| {
             let members = ids.iter().zip(names).map(|(id, name)| pb::Member {
                 id: *id,
@@ -172,7 +172,7 @@ mod tests {
                 members: members.collect(),
             };
             let list = &methods()["Cluster/MemberList"].response;
-            comparable(&response.encode_to_vec(), list)
+            normalize(&response.encode_to_vec(), list)
         };
         assert_eq!(list([1, 2], ["a", "b"]), list([8, 9], ["b", "a"]));
         assert_ne!(list([1, 2], ["a", "b"]), list([1, 2], ["a", "c"]));

@@ -6,20 +6,20 @@ use std::time::{Duration, Instant};
 use super::calls::Call;
 use super::schema::Method;
 use super::wire::{Field, Value, encode, parse};
-use super::{Difference, Stage};
+use super::{Difference, Harness};
 
 /// How long is tried: each attempt that succeeds may start servers anew.
-const PATIENCE: Duration = Duration::from_secs(150);
+const SHRINK_TIMEOUT: Duration = Duration::from_secs(150);
 
 /// Tries calls until nothing can be left out, or for a while.
 pub(super) async fn shrink(
-    stage: &mut impl Stage,
+    stage: &mut impl Harness,
     methods: &BTreeMap<String, Method>,
     mut calls: Vec<Call>,
     mut difference: Difference,
 ) -> (Vec<Call>, Difference) {
-    let deadline = Instant::now() + PATIENCE;
-    let mut shows = async |candidate: &[Call]| match stage.play(candidate).await {
+    let deadline = Instant::now() + SHRINK_TIMEOUT;
+    let mut reproduce = async |candidate: &[Call]| match stage.replay(candidate).await {
         Ok(found) if Instant::now() < deadline => found,
         _ => None,
     };
@@ -28,7 +28,7 @@ pub(super) async fn shrink(
     let of_service = calls.iter().filter(|call| call.service() == last.service());
     for candidate in [vec![last.clone()], of_service.cloned().collect()] {
         if candidate.len() < calls.len()
-            && let Some(found) = shows(&candidate).await
+            && let Some(found) = reproduce(&candidate).await
         {
             (calls, difference) = (candidate, found);
             break;
@@ -37,16 +37,16 @@ pub(super) async fn shrink(
     let mut length = calls.len() / 2;
     while length > 0 && Instant::now() < deadline {
         let before = calls.len();
-        let mut begin = 0;
-        while begin < calls.len() && calls.len() > 1 {
-            let end = (begin + length).min(calls.len());
-            let mut candidate = [&calls[..begin], &calls[end..]].concat();
-            match shows(&candidate).await {
+        let mut start = 0;
+        while start < calls.len() && calls.len() > 1 {
+            let end = (start + length).min(calls.len());
+            let mut candidate = [&calls[..start], &calls[end..]].concat();
+            match reproduce(&candidate).await {
                 Some(found) => {
-                    candidate.truncate(found.calls);
+                    candidate.truncate(found.call_count);
                     (calls, difference) = (candidate, found);
                 }
-                None => begin = end,
+                None => start = end,
             }
         }
         // What was needed may no longer be when something after it is gone.
@@ -58,10 +58,10 @@ pub(super) async fn shrink(
         let descriptor = &methods[&calls[index].method].request;
         let mut fields = parse(&calls[index].message, Some(descriptor));
         let mut step = 0;
-        while let Some(smaller) = fields.as_ref().and_then(|fields| simpler(fields, step)) {
+        while let Some(smaller) = fields.as_ref().and_then(|fields| simplified(fields, step)) {
             let mut candidate = calls.clone();
             candidate[index].message = encode(&smaller).into();
-            match shows(&candidate).await {
+            match reproduce(&candidate).await {
                 Some(found) => {
                     (calls, difference, fields) = (candidate, found, Some(smaller));
                 }
@@ -77,24 +77,24 @@ pub(super) async fn shrink(
 
 /// The message with its `step`-th part made simpler; `None` if there are fewer. A part that was made simpler is simple, or
 /// is made simpler again as the same step.
-fn simpler(fields: &[Field], mut step: usize) -> Option<Vec<Field>> {
+fn simplified(fields: &[Field], mut step: usize) -> Option<Vec<Field>> {
     let mut fields = fields.to_vec();
     simplify(&mut fields, &mut step).then_some(fields)
 }
 
 fn simplify(fields: &mut Vec<Field>, step: &mut usize) -> bool {
-    let mut is_turn = |is_possible: bool| {
-        let is = is_possible && *step == 0;
-        *step = step.saturating_sub(usize::from(is_possible && !is));
-        is
+    let mut is_selected = |is_possible: bool| {
+        let selected = is_possible && *step == 0;
+        *step = step.saturating_sub(usize::from(is_possible && !selected));
+        selected
     };
     for index in 0..fields.len() {
-        if is_turn(true) {
+        if is_selected(true) {
             fields.remove(index);
             return true;
         }
         let field = &mut fields[index];
-        if is_turn(field.tag_padding + field.padding > 0) {
+        if is_selected(field.tag_padding + field.padding > 0) {
             (field.tag_padding, field.padding) = (0, 0);
             return true;
         }
@@ -103,7 +103,7 @@ fn simplify(fields: &mut Vec<Field>, step: &mut usize) -> bool {
             _ => 0,
         };
         for cut in [length / 2, length / 8, 1] {
-            if is_turn(length > cut && cut > 0)
+            if is_selected(length > cut && cut > 0)
                 && let Value::Bytes(content) = &mut field.value
             {
                 content.truncate(length - cut);
@@ -126,13 +126,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_part_is_made_simpler_once() {
+    fn each_simplification_is_tried_once() {
         let bytes = b"\x12\x84\x00abcd\x1b\x08\x01\x1c";
         let fields = parse(bytes, None).expect("a message");
-        let mut seen = Vec::new();
-        while let Some(smaller) = simpler(&fields, seen.len()) {
-            seen.push(encode(&smaller));
-            assert!(seen.len() < 20);
+        let mut results = Vec::new();
+        while let Some(smaller) = simplified(&fields, results.len()) {
+            results.push(encode(&smaller));
+            assert!(results.len() < 20);
         }
         let expected: [&[u8]; 6] = [
             b"\x1b\x08\x01\x1c",
@@ -142,6 +142,6 @@ mod tests {
             b"\x12\x84\x00abcd",
             b"\x12\x84\x00abcd\x1b\x1c",
         ];
-        assert_eq!(seen, expected);
+        assert_eq!(results, expected);
     }
 }

@@ -8,10 +8,10 @@ use quorate_proto::{authpb, etcdserverpb as pb};
 use tonic::metadata::{Ascii, MetadataValue};
 
 use super::client::Client;
-use super::schema::{Method, comparable};
+use super::schema::{Method, normalize};
 
 /// One round's keys are all that is ever there.
-const EVERYTHING: &[u8] = b"\x00";
+const ALL_KEYS: &[u8] = b"\x00";
 /// Written to have the revisions of two servers meet.
 const FILLER_KEY: &[u8] = b"filler";
 
@@ -20,19 +20,19 @@ const USERS: [&str; 3] = ["root", "a", "e\u{301}\u{10ffff}"];
 const ROLES: [&str; 3] = ["root", "b", "\u{202e}a\u{0}"];
 const PASSWORD: &str = "p";
 /// The keys that the others may read and write.
-const FIRST_PERMITTED: &[u8] = b"a";
+const PERMITTED_START: &[u8] = b"a";
 const PERMITTED_END: &[u8] = b"b\x00";
 
 /// An ordinary request and its answer.
-async fn ask<R: Message + Default>(
+async fn unary<R: Message + Default>(
     client: &mut Client,
     method: &str,
     request: impl Message,
 ) -> Result<R, String> {
-    let answer = client
+    let result = client
         .call(method, Bytes::from(request.encode_to_vec()))
         .await;
-    let messages = answer.map_err(|status| format!("{method}: {}", status.message()))?;
+    let messages = result.map_err(|status| format!("{method}: {}", status.message()))?;
     let message = messages
         .first()
         .ok_or_else(|| format!("{method}: no response"))?;
@@ -40,32 +40,32 @@ async fn ask<R: Message + Default>(
 }
 
 /// Makes users with rights, turns authentication on and logs all of them in.
-pub(super) async fn guard(client: &mut Client) -> Result<(), String> {
+pub(super) async fn enable_auth(client: &mut Client) -> Result<(), String> {
     for (user, role) in USERS.into_iter().zip(ROLES) {
         let add = pb::AuthUserAddRequest {
             name: user.to_owned(),
             password: PASSWORD.to_owned(),
             ..Default::default()
         };
-        let _: pb::AuthUserAddResponse = ask(client, "Auth/UserAdd", add).await?;
+        let _: pb::AuthUserAddResponse = unary(client, "Auth/UserAdd", add).await?;
         let name = role.to_owned();
         let add = pb::AuthRoleAddRequest { name: name.clone() };
-        let _: pb::AuthRoleAddResponse = ask(client, "Auth/RoleAdd", add).await?;
+        let _: pb::AuthRoleAddResponse = unary(client, "Auth/RoleAdd", add).await?;
         let permission = authpb::Permission {
             perm_type: authpb::permission::Type::Readwrite as i32,
-            key: FIRST_PERMITTED.into(),
+            key: PERMITTED_START.into(),
             range_end: PERMITTED_END.into(),
         };
         let perm = Some(permission);
         let grant = pb::AuthRoleGrantPermissionRequest { name, perm };
         let _: pb::AuthRoleGrantPermissionResponse =
-            ask(client, "Auth/RoleGrantPermission", grant).await?;
+            unary(client, "Auth/RoleGrantPermission", grant).await?;
         let (user, role) = (user.to_owned(), role.to_owned());
         let grant = pb::AuthUserGrantRoleRequest { user, role };
-        let _: pb::AuthUserGrantRoleResponse = ask(client, "Auth/UserGrantRole", grant).await?;
+        let _: pb::AuthUserGrantRoleResponse = unary(client, "Auth/UserGrantRole", grant).await?;
     }
     let _: pb::AuthEnableResponse =
-        ask(client, "Auth/AuthEnable", pb::AuthEnableRequest {}).await?;
+        unary(client, "Auth/AuthEnable", pb::AuthEnableRequest {}).await?;
     for user in USERS {
         let token = log_in(client, user).await?;
         client.tokens.push(token);
@@ -78,8 +78,8 @@ async fn log_in(client: &mut Client, user: &str) -> Result<MetadataValue<Ascii>,
         name: user.to_owned(),
         password: PASSWORD.to_owned(),
     };
-    let answer: pb::AuthenticateResponse = ask(client, "Auth/Authenticate", login).await?;
-    answer
+    let response: pb::AuthenticateResponse = unary(client, "Auth/Authenticate", login).await?;
+    response
         .token
         .parse()
         .map_err(|_| format!("the auth token of user {user} is not a valid header value"))
@@ -99,44 +99,44 @@ async fn log_in_again(client: &mut Client) -> Result<bool, String> {
 }
 
 /// Turns authentication off, if it is on.
-pub(super) async fn unguard(client: &mut Client) -> Result<(), String> {
+pub(super) async fn disable_auth(client: &mut Client) -> Result<(), String> {
     if log_in_again(client).await? {
         let disable = pb::AuthDisableRequest {};
-        let _: pb::AuthDisableResponse = ask(client, "Auth/AuthDisable", disable).await?;
+        let _: pb::AuthDisableResponse = unary(client, "Auth/AuthDisable", disable).await?;
     }
     client.tokens.clear();
     Ok(())
 }
 
 /// Removes all keys, leases, users, roles and guests. Returns the revision.
-pub(super) async fn empty(client: &mut Client) -> Result<i64, String> {
-    unguard(client).await?;
+pub(super) async fn clear(client: &mut Client) -> Result<i64, String> {
+    disable_auth(client).await?;
     let all = pb::DeleteRangeRequest {
-        key: EVERYTHING.into(),
-        range_end: EVERYTHING.into(),
+        key: ALL_KEYS.into(),
+        range_end: ALL_KEYS.into(),
         prev_kv: false,
     };
-    let deleted: pb::DeleteRangeResponse = ask(client, "KV/DeleteRange", all).await?;
+    let deleted: pb::DeleteRangeResponse = unary(client, "KV/DeleteRange", all).await?;
     let leases: pb::LeaseLeasesResponse =
-        ask(client, "Lease/LeaseLeases", pb::LeaseLeasesRequest {}).await?;
+        unary(client, "Lease/LeaseLeases", pb::LeaseLeasesRequest {}).await?;
     for pb::LeaseStatus { id } in leases.leases {
         let revoke = pb::LeaseRevokeRequest { id };
-        let _: pb::LeaseRevokeResponse = ask(client, "Lease/LeaseRevoke", revoke).await?;
+        let _: pb::LeaseRevokeResponse = unary(client, "Lease/LeaseRevoke", revoke).await?;
     }
     let users: pb::AuthUserListResponse =
-        ask(client, "Auth/UserList", pb::AuthUserListRequest {}).await?;
+        unary(client, "Auth/UserList", pb::AuthUserListRequest {}).await?;
     for name in users.users {
         let delete = pb::AuthUserDeleteRequest { name };
-        let _: pb::AuthUserDeleteResponse = ask(client, "Auth/UserDelete", delete).await?;
+        let _: pb::AuthUserDeleteResponse = unary(client, "Auth/UserDelete", delete).await?;
     }
     let roles: pb::AuthRoleListResponse =
-        ask(client, "Auth/RoleList", pb::AuthRoleListRequest {}).await?;
+        unary(client, "Auth/RoleList", pb::AuthRoleListRequest {}).await?;
     for role in roles.roles {
         let delete = pb::AuthRoleDeleteRequest { role };
-        let _: pb::AuthRoleDeleteResponse = ask(client, "Auth/RoleDelete", delete).await?;
+        let _: pb::AuthRoleDeleteResponse = unary(client, "Auth/RoleDelete", delete).await?;
     }
     let linearizable = true;
-    let members: pb::MemberListResponse = ask(
+    let members: pb::MemberListResponse = unary(
         client,
         "Cluster/MemberList",
         pb::MemberListRequest { linearizable },
@@ -149,13 +149,13 @@ pub(super) async fn empty(client: &mut Client) -> Result<i64, String> {
         .filter(|member| member.name.is_empty())
     {
         let remove = pb::MemberRemoveRequest { id: member.id };
-        let _: pb::MemberRemoveResponse = ask(client, "Cluster/MemberRemove", remove).await?;
+        let _: pb::MemberRemoveResponse = unary(client, "Cluster/MemberRemove", remove).await?;
     }
     Ok(deleted.header.map_or(0, |header| header.revision))
 }
 
 /// Writes until a revision is reached, deletes what it wrote and forgets all history.
-pub(super) async fn advance(
+pub(super) async fn advance_revision(
     client: &mut Client,
     mut revision: i64,
     target: i64,
@@ -166,43 +166,43 @@ pub(super) async fn advance(
             key: FILLER_KEY.into(),
             ..Default::default()
         };
-        let response: pb::PutResponse = ask(client, "KV/Put", put).await?;
+        let response: pb::PutResponse = unary(client, "KV/Put", put).await?;
         revision = header(response.header);
     }
     let delete = pb::DeleteRangeRequest {
         key: FILLER_KEY.into(),
         ..Default::default()
     };
-    let response: pb::DeleteRangeResponse = ask(client, "KV/DeleteRange", delete).await?;
+    let response: pb::DeleteRangeResponse = unary(client, "KV/DeleteRange", delete).await?;
     let compact = pb::CompactionRequest {
         revision: header(response.header),
         physical: true,
     };
-    let _: pb::CompactionResponse = ask(client, "KV/Compact", compact).await?;
+    let _: pb::CompactionResponse = unary(client, "KV/Compact", compact).await?;
     Ok(())
 }
 
 /// How many changes of users, roles and permissions there have been.
 pub(super) async fn auth_revision(client: &mut Client) -> Result<u64, String> {
     let status: pb::AuthStatusResponse =
-        ask(client, "Auth/AuthStatus", pb::AuthStatusRequest {}).await?;
+        unary(client, "Auth/AuthStatus", pb::AuthStatusRequest {}).await?;
     Ok(status.auth_revision)
 }
 
 /// Everything that can be asked of the state, as lines. The revision of users and roles counts from `auth_base`.
-pub(super) async fn told(
+pub(super) async fn dump(
     client: &mut Client,
     methods: &BTreeMap<String, Method>,
-    auth_base: u64,
+    initial_auth_revision: u64,
 ) -> Result<Vec<String>, String> {
     log_in_again(client).await?;
     let linearizable = true;
     let range = pb::RangeRequest {
-        key: EVERYTHING.into(),
-        range_end: EVERYTHING.into(),
+        key: ALL_KEYS.into(),
+        range_end: ALL_KEYS.into(),
         ..Default::default()
     };
-    let mut questions = vec![
+    let mut queries = vec![
         ("KV/Range", range.encode_to_vec()),
         ("Maintenance/HashKV", Vec::new()),
         ("Lease/LeaseLeases", Vec::new()),
@@ -214,37 +214,37 @@ pub(super) async fn told(
         ("Auth/RoleList", Vec::new()),
     ];
     let users: pb::AuthUserListResponse =
-        ask(client, "Auth/UserList", pb::AuthUserListRequest {}).await?;
+        unary(client, "Auth/UserList", pb::AuthUserListRequest {}).await?;
     for name in users.users {
-        questions.push((
+        queries.push((
             "Auth/UserGet",
             pb::AuthUserGetRequest { name }.encode_to_vec(),
         ));
     }
     let roles: pb::AuthRoleListResponse =
-        ask(client, "Auth/RoleList", pb::AuthRoleListRequest {}).await?;
+        unary(client, "Auth/RoleList", pb::AuthRoleListRequest {}).await?;
     for role in roles.roles {
-        questions.push((
+        queries.push((
             "Auth/RoleGet",
             pb::AuthRoleGetRequest { role }.encode_to_vec(),
         ));
     }
     let leases: pb::LeaseLeasesResponse =
-        ask(client, "Lease/LeaseLeases", pb::LeaseLeasesRequest {}).await?;
+        unary(client, "Lease/LeaseLeases", pb::LeaseLeasesRequest {}).await?;
     let mut ids: Vec<_> = leases.leases.iter().map(|lease| lease.id).collect();
     ids.sort_unstable();
     for id in ids {
-        let ask = pb::LeaseTimeToLiveRequest { id, keys: true };
-        questions.push(("Lease/LeaseTimeToLive", ask.encode_to_vec()));
+        let ttl_request = pb::LeaseTimeToLiveRequest { id, keys: true };
+        queries.push(("Lease/LeaseTimeToLive", ttl_request.encode_to_vec()));
     }
-    let auth_revision = auth_revision(client).await? - auth_base;
+    let auth_revision = auth_revision(client).await? - initial_auth_revision;
     let mut lines = vec![format!("auth revision: {auth_revision} changes")];
-    for (method, request) in questions {
-        let answer = client.call(method, Bytes::from(request)).await;
-        let messages = answer.map_err(|status| format!("{method}: {}", status.message()))?;
+    for (method, request) in queries {
+        let result = client.call(method, Bytes::from(request)).await;
+        let messages = result.map_err(|status| format!("{method}: {}", status.message()))?;
         let response = &methods[method].response;
-        let told = messages.iter().map(|message| comparable(message, response));
-        lines.push(format!("{method}: {}", told.collect::<Vec<_>>().join(" ")));
+        let texts = messages.iter().map(|message| normalize(message, response));
+        lines.push(format!("{method}: {}", texts.collect::<Vec<_>>().join(" ")));
     }
     Ok(lines)
 }

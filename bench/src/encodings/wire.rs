@@ -16,7 +16,7 @@ const FIXED32: u64 = 5;
 /// Bytes of the longest varint.
 const VARINT_BYTES_MAX: usize = 10;
 /// Groups within groups that are read; deeper ones are no message to us.
-const GROUPS_MAX: usize = 200;
+const GROUP_DEPTH_MAX: usize = 200;
 
 /// One field.
 #[derive(Clone, Debug, PartialEq)]
@@ -57,33 +57,33 @@ pub(super) fn encode(fields: &[Field]) -> Vec<u8> {
     let mut bytes = Vec::new();
     for field in fields {
         let tag = |wire_type| u64::from(field.number) << 3 | wire_type;
-        let mut begin = |wire_type| put_varint(&mut bytes, tag(wire_type), field.tag_padding);
+        let mut put_tag = |wire_type| put_varint(&mut bytes, tag(wire_type), field.tag_padding);
         match &field.value {
             Value::Varint(number) => {
-                begin(VARINT);
+                put_tag(VARINT);
                 put_varint(&mut bytes, *number, field.padding);
             }
             Value::Fixed64(number) => {
-                begin(FIXED64);
+                put_tag(FIXED64);
                 bytes.extend(number.to_le_bytes());
             }
             Value::Fixed32(number) => {
-                begin(FIXED32);
+                put_tag(FIXED32);
                 bytes.extend(number.to_le_bytes());
             }
             Value::Bytes(content) => {
-                begin(BYTES);
+                put_tag(BYTES);
                 put_varint(&mut bytes, content.len() as u64, field.padding);
                 bytes.extend(content);
             }
             Value::Message(inner) => {
-                begin(BYTES);
+                put_tag(BYTES);
                 let content = encode(inner);
                 put_varint(&mut bytes, content.len() as u64, field.padding);
                 bytes.extend(content);
             }
             Value::Group(inner) => {
-                begin(GROUP);
+                put_tag(GROUP);
                 bytes.extend(encode(inner));
                 put_varint(&mut bytes, tag(GROUP_END), 0);
             }
@@ -94,13 +94,13 @@ pub(super) fn encode(fields: &[Field]) -> Vec<u8> {
 
 /// Appends a varint that is `padding` bytes longer than it must be, as far as varints go.
 pub(super) fn put_varint(bytes: &mut Vec<u8>, mut number: u64, padding: usize) {
-    let begin = bytes.len();
+    let start = bytes.len();
     while number >= 0x80 {
         bytes.push(number as u8 | 0x80);
         number >>= 7;
     }
     bytes.push(number as u8);
-    for _ in 0..padding.min(VARINT_BYTES_MAX - (bytes.len() - begin)) {
+    for _ in 0..padding.min(VARINT_BYTES_MAX - (bytes.len() - start)) {
         *bytes.last_mut().expect("just pushed") |= 0x80;
         bytes.push(0);
     }
@@ -140,7 +140,7 @@ fn parse_until(
                 let content = bytes.split_off(..usize::try_from(length).ok()?)?;
                 (inner(content, number, descriptor), padding)
             }
-            GROUP if depth < GROUPS_MAX => {
+            GROUP if depth < GROUP_DEPTH_MAX => {
                 let inner = parse_until(bytes, None, Some(number), depth + 1)?;
                 (Value::Group(inner), 0)
             }
@@ -195,7 +195,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_read_is_written_with_the_same_bytes() {
+    fn fields_round_trip_with_padding() {
         let field = |number, value, tag_padding, padding| Field {
             number,
             value,
@@ -215,8 +215,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_message_is_not_read() {
-        let broken: [&[u8]; 6] = [
+    fn malformed_messages_are_rejected() {
+        let malformed: [&[u8]; 6] = [
             b"\x00\x01",                                     // field 0
             b"\x0a\x05ab",                                   // cut off
             b"\x0b\x08\x01",                                 // a group without an end
@@ -224,7 +224,7 @@ mod tests {
             b"\x0e",                                         // no wire type
             b"\x08\xff\xff\xff\xff\xff\xff\xff\xff\xff\x02", // more than 64 bits
         ];
-        for bytes in broken {
+        for bytes in malformed {
             assert_eq!(parse(bytes, None), None, "{bytes:02x?}");
         }
     }

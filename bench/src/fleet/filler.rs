@@ -1,9 +1,9 @@
 //! Large values under a key that is not judged: what makes logs long and quotas full.
 
 use super::Fleet;
-use crate::recorded::Tail;
+use crate::recorded::WriteLog;
 use quorate_sim_real::operator as api;
-use quorate_sim_real::patience::until;
+use quorate_sim_real::retry::until;
 
 /// Bytes of one value; etcd takes a little more at most.
 const VALUE_BYTES: usize = 1 << 20;
@@ -15,13 +15,13 @@ const KEY: &str = "filler";
 /// Writes large values until a condition holds, and compacts what they leave behind.
 pub(crate) async fn fill_until(
     fleet: &Fleet,
-    tail: &mut Tail,
-    what: &str,
+    write_log: &mut WriteLog,
+    label: &str,
     is_enough: impl AsyncFn(&Fleet) -> Result<bool, String>,
 ) -> Result<(), String> {
     let value = vec![b'f'; VALUE_BYTES];
     let mut written = 0;
-    until_enough(what, async || {
+    repeat_until(label, async || {
         if is_enough(fleet).await? {
             return Ok(true);
         }
@@ -33,7 +33,7 @@ pub(crate) async fn fill_until(
         .await?;
         written += 1;
         if written % VALUES_PER_COMPACTION == 0 {
-            tail.reach(revision).await?;
+            write_log.wait_for_revision(revision).await?;
             api::compact(&urls, revision).await?;
         }
         Ok(false)
@@ -45,7 +45,7 @@ pub(crate) async fn fill_until(
 pub(crate) async fn fill_quota(fleet: &Fleet) -> Result<(), String> {
     let value = vec![b'f'; VALUE_BYTES];
     let urls = fleet.urls();
-    until_enough("filling the quota", async || {
+    repeat_until("filling the quota", async || {
         match api::put(&urls[0], KEY, &value).await {
             Err(error) if error.ends_with("database space exceeded") => Ok(true),
             // Whatever else goes wrong: the next one is tried.
@@ -56,8 +56,8 @@ pub(crate) async fn fill_quota(fleet: &Fleet) -> Result<(), String> {
 }
 
 /// Repeats something for a limited number of times.
-async fn until_enough(
-    what: &str,
+async fn repeat_until(
+    label: &str,
     mut attempt: impl AsyncFnMut() -> Result<bool, String>,
 ) -> Result<(), String> {
     /// Values of one mebibyte.
@@ -68,6 +68,6 @@ async fn until_enough(
         }
     }
     Err(format!(
-        "{what}: gave up after writing {VALUES_MAX} large values"
+        "{label}: gave up after writing {VALUES_MAX} large values"
     ))
 }

@@ -12,8 +12,8 @@ use clap::Args;
 use tokio::io::AsyncReadExt as _;
 use tokio::process::{Child, Command};
 
-use super::attacks::{self, Attack, Tally};
-use crate::cores::stay_on;
+use super::attacks::{self, Attack, ConnectionCounts};
+use crate::scheduling::pin_to_core;
 
 /// Which attack on which server.
 #[derive(Args)]
@@ -32,7 +32,7 @@ pub(crate) struct Options {
 
 /// Attacks, and prints what came of it.
 pub(crate) async fn run(options: &Options) -> Result<bool, String> {
-    stay_on(options.core)?;
+    pin_to_core(options.core)?;
     let attack = attacks::all()
         .into_iter()
         .find(|attack| attack.name == options.name)
@@ -41,18 +41,18 @@ pub(crate) async fn run(options: &Options) -> Result<bool, String> {
     println!();
     let waited = std::io::stdin().read_line(&mut String::new());
     waited.map_err(fail)?;
-    let tally = attack.rage(options.server, time).await;
-    println!("{} {}", tally.made, tally.closed);
+    let counts = attack.run(options.server, time).await;
+    println!("{} {}", counts.opened, counts.closed);
     Ok(true)
 }
 
 /// A process that is ready to attack.
-pub(super) struct Attackers {
+pub(super) struct AttackerProcess {
     attack: Attack,
     process: Child,
 }
 
-impl Attackers {
+impl AttackerProcess {
     pub(super) async fn prepare(
         attack: Attack,
         server: SocketAddr,
@@ -70,19 +70,19 @@ impl Attackers {
             .kill_on_drop(true)
             .spawn()
             .map_err(fail)?;
-        let said = process.stdout.as_mut().expect("it is piped");
-        said.read_u8().await.map_err(fail)?;
+        let stdout = process.stdout.as_mut().expect("it is piped");
+        stdout.read_u8().await.map_err(fail)?;
         Ok(Self { attack, process })
     }
 
     /// Lets it begin, and waits for its end.
-    pub(super) async fn launch(mut self) -> Result<Tally, String> {
+    pub(super) async fn launch(mut self) -> Result<ConnectionCounts, String> {
         drop(self.process.stdin.take());
         let output = self.process.wait_with_output().await.map_err(fail)?;
-        let said = String::from_utf8_lossy(&output.stdout);
-        let numbers: Option<Vec<u64>> = said.split_whitespace().map(|n| n.parse().ok()).collect();
+        let stdout = String::from_utf8_lossy(&output.stdout);
+        let numbers: Option<Vec<u64>> = stdout.split_whitespace().map(|n| n.parse().ok()).collect();
         match numbers.as_deref() {
-            Some(&[made, closed]) => Ok(Tally { made, closed }),
+            Some(&[opened, closed]) => Ok(ConnectionCounts { opened, closed }),
             _ => Err(format!(
                 "{}: the attacker process exited without a result ({})",
                 self.attack.name, output.status

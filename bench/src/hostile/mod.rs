@@ -26,10 +26,10 @@ use clap::Args;
 
 use crate::cluster::Cluster;
 use crate::compare::process::resident_bytes;
-use crate::cores::{go_at_once, go_first, stay_on};
-use attacker::Attackers;
+use crate::scheduling::{pin_to_core, raise_priority, set_realtime_priority};
+use attacker::AttackerProcess;
 use attacks::Attack;
-use quorate_sim_real::patience::until;
+use quorate_sim_real::retry::until;
 use row::{Round, Row, Summary};
 use tempfile::TempDir;
 use victims::Victims;
@@ -68,7 +68,7 @@ pub(crate) struct Options {
 }
 
 /// Between two looks at the member's memory.
-const LOOK_INTERVAL: Duration = Duration::from_millis(50);
+const MEMORY_SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A server under attack, and its ordinary clients.
 struct Target {
@@ -85,21 +85,21 @@ struct Target {
 /// Attacks; `true` if the servers survive all of it.
 pub(crate) async fn run(options: &Options) -> Result<bool, String> {
     // The servers are started from here, and stay on this core, too.
-    stay_on(options.server_core)?;
+    pin_to_core(options.server_core)?;
     let directory = TempDir::new().map_err(|error| error.to_string())?;
     let mut targets = Vec::new();
     for server in std::iter::once(&options.server).chain(&options.beside) {
         targets.push(Target::start(options, server, directory.path()).await?);
     }
-    go_first();
-    go_at_once();
+    raise_priority();
+    set_realtime_priority();
     let chosen = attacks::all();
     let chosen = chosen
         .into_iter()
         .filter(|attack| attack.name.contains(&options.only));
-    println!("{}", Row::TITLE);
+    println!("{}", Row::HEADER);
     for attack in chosen {
-        match suffer(options, &mut targets, attack).await {
+        match run_attack(options, &mut targets, attack).await {
             Ok(rows) => println!("{rows}"),
             Err(error) => {
                 println!("FAILED: {error}");
@@ -114,7 +114,7 @@ pub(crate) async fn run(options: &Options) -> Result<bool, String> {
 }
 
 /// All rounds of one attack, on the servers in turns. Gives their lines.
-async fn suffer(
+async fn run_attack(
     options: &Options,
     targets: &mut [Target],
     attack: Attack,
@@ -127,7 +127,7 @@ async fn suffer(
                 target.cluster.pause(0, other != number);
             }
             let target = &mut targets[number];
-            let round = target.endure(options, attack).await;
+            let round = target.run_round(options, attack).await;
             rounds.push(round.map_err(|error| format!("{}: {error}", target.name))?);
         }
     }
@@ -143,9 +143,9 @@ async fn suffer(
 impl Target {
     async fn start(options: &Options, server: &Path, directory: &Path) -> Result<Self, String> {
         let name = server.file_name().unwrap_or_default().to_string_lossy();
-        let own = directory.join(name.as_ref());
-        std::fs::create_dir_all(&own).map_err(|error| error.to_string())?;
-        let mut cluster = Cluster::new(server, &own, 1, &options.extra)?;
+        let server_directory = directory.join(name.as_ref());
+        std::fs::create_dir_all(&server_directory).map_err(|error| error.to_string())?;
+        let mut cluster = Cluster::new(server, &server_directory, 1, &options.extra)?;
         let tls_address = cluster.add_tls(0, directory)?;
         cluster.start(0)?;
         let url = cluster.client_urls().remove(0);
@@ -155,7 +155,7 @@ impl Target {
             .map_err(|_| format!("{url} is not a socket address"))?;
         let victims = Victims::new(&url, options.in_flight)?;
         until("waiting for the server to serve requests", async || {
-            victims.ask().await
+            victims.probe().await
         })
         .await?;
         victims.fill().await?;
@@ -169,42 +169,46 @@ impl Target {
         })
     }
 
-    async fn wait_until_it_serves(&self, attack: Attack) -> Result<(), String> {
-        let serves = until("waiting for the server to serve requests", async || {
-            self.victims.ask().await
+    async fn wait_until_ready(&self, attack: Attack) -> Result<(), String> {
+        let ready = until("waiting for the server to serve requests", async || {
+            self.victims.probe().await
         });
-        serves
+        ready
             .await
             .map_err(|error| format!("{}: {error}", attack.name))
     }
 
     /// One attack, and the time before it.
-    async fn endure(&mut self, options: &Options, attack: Attack) -> Result<Round, String> {
+    async fn run_round(&mut self, options: &Options, attack: Attack) -> Result<Round, String> {
         let process = self.cluster.process_id(0);
         let process = process.ok_or("the server was not started")?;
         let time = Duration::from_millis(options.milliseconds);
-        let address = if attack.is_on_tls() {
+        let address = if attack.uses_tls() {
             self.tls_address
         } else {
             self.address
         };
-        let attackers = Attackers::prepare(attack, address, time, options.attacker_core).await?;
-        self.wait_until_it_serves(attack).await?;
-        let rest = self.victims.work(time, || {}).await;
+        let attackers =
+            AttackerProcess::prepare(attack, address, time, options.attacker_core).await?;
+        self.wait_until_ready(attack).await?;
+        let baseline = self.victims.measure(time, || {}).await;
         let before = resident_bytes(process).1;
-        let mut most = before;
-        let look = || most = most.max(resident_bytes(process).1);
-        let (tally, attacked) = tokio::join!(attackers.launch(), self.victims.work(time, look));
-        let tally = tally?;
-        self.wait_until_it_serves(attack).await?;
-        if let Some((_, log)) = self.cluster.died() {
+        let mut peak = before;
+        let sample_memory = || peak = peak.max(resident_bytes(process).1);
+        let (counts, attacked) = tokio::join!(
+            attackers.launch(),
+            self.victims.measure(time, sample_memory)
+        );
+        let counts = counts?;
+        self.wait_until_ready(attack).await?;
+        if let Some((_, log)) = self.cluster.exited_member() {
             return Err(format!("{}: the server exited:\n{log}", attack.name));
         }
         Ok(Round {
-            tally,
-            rest,
+            counts,
+            baseline,
             attacked,
-            memory: [before, most, resident_bytes(process).1],
+            memory: [before, peak, resident_bytes(process).1],
         })
     }
 }

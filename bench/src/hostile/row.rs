@@ -2,16 +2,16 @@
 
 use std::fmt;
 
-use super::attacks::Tally;
+use super::attacks::ConnectionCounts;
 use super::victims::Latencies;
 
 /// The calls of well-behaved clients may take so many times as long during an attack.
-const SLOWER_MAX: f64 = 2.0;
+const SLOWDOWN_MAX: f64 = 2.0;
 
 /// One attack, once.
 pub(super) struct Round {
-    pub(super) tally: Tally,
-    pub(super) rest: Latencies,
+    pub(super) counts: ConnectionCounts,
+    pub(super) baseline: Latencies,
     pub(super) attacked: Latencies,
     /// Before, at most, and a moment after the attack, in bytes.
     pub(super) memory: [u64; 3],
@@ -20,8 +20,8 @@ pub(super) struct Round {
 /// All rounds of one attack: medians, and the most memory.
 pub(super) struct Row {
     attack: &'static str,
-    tally: Tally,
-    rest_ms: f64,
+    counts: ConnectionCounts,
+    baseline_ms: f64,
     attacked_ms: f64,
     failed: u64,
     calls: u64,
@@ -29,44 +29,44 @@ pub(super) struct Row {
 }
 
 impl Row {
-    pub(super) const TITLE: &str = "  server   attack                                connections   closed   \
+    pub(super) const HEADER: &str = "  server   attack                                connections   closed   \
                                     p99 ms idle/attack  ratio   failed/total   MB before/peak/after";
 
     pub(super) fn new(attack: &'static str, rounds: &[Round]) -> Self {
-        let mut tally = Tally::default();
+        let mut counts = ConnectionCounts::default();
         for round in rounds {
-            tally += round.tally;
+            counts += round.counts;
         }
-        let most = |at: usize| rounds.iter().map(|round| round.memory[at]).max();
+        let peak = |at: usize| rounds.iter().map(|round| round.memory[at]).max();
         Self {
             attack,
-            tally,
-            rest_ms: median(rounds.iter().map(|round| round.rest.p99_ms())),
+            counts,
+            baseline_ms: median(rounds.iter().map(|round| round.baseline.p99_ms())),
             attacked_ms: median(rounds.iter().map(|round| round.attacked.p99_ms())),
             failed: rounds.iter().map(|round| round.attacked.failed).sum(),
             calls: rounds.iter().map(|round| round.attacked.calls).sum(),
-            memory: [0, 1, 2].map(|at| most(at).unwrap_or(0)),
+            memory: [0, 1, 2].map(|at| peak(at).unwrap_or(0)),
         }
     }
 
     /// How many times as long calls take.
-    fn slower(&self) -> f64 {
-        self.attacked_ms / self.rest_ms
+    fn slowdown(&self) -> f64 {
+        self.attacked_ms / self.baseline_ms
     }
 }
 
 impl fmt::Display for Row {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let [before, most, after] = self.memory.map(|bytes| bytes >> 20);
+        let [before, peak, after] = self.memory.map(|bytes| bytes >> 20);
         write!(
             out,
-            "{:<38} {:>10} {:>8}   {:>8.1} {:>8.1} {:>7.1}   {:>5}/{:<6}   {before:>6} {most:>6} {after:>6}",
+            "{:<38} {:>10} {:>8}   {:>8.1} {:>8.1} {:>7.1}   {:>5}/{:<6}   {before:>6} {peak:>6} {after:>6}",
             self.attack,
-            self.tally.made,
-            self.tally.closed,
-            self.rest_ms,
+            self.counts.opened,
+            self.counts.closed,
+            self.baseline_ms,
             self.attacked_ms,
-            self.slower(),
+            self.slowdown(),
             self.failed,
             self.calls,
         )
@@ -77,9 +77,9 @@ impl fmt::Display for Row {
 pub(super) struct Summary {
     server: String,
     attacks: usize,
-    over: usize,
-    rest_ms: f64,
-    slowest: f64,
+    over_limit: usize,
+    baseline_ms: f64,
+    worst_slowdown: f64,
 }
 
 impl Summary {
@@ -87,9 +87,12 @@ impl Summary {
         Self {
             server: server.to_owned(),
             attacks: rows.len(),
-            over: rows.iter().filter(|row| row.slower() > SLOWER_MAX).count(),
-            rest_ms: median(rows.iter().map(|row| row.rest_ms)),
-            slowest: rows.iter().map(Row::slower).fold(0.0, f64::max),
+            over_limit: rows
+                .iter()
+                .filter(|row| row.slowdown() > SLOWDOWN_MAX)
+                .count(),
+            baseline_ms: median(rows.iter().map(|row| row.baseline_ms)),
+            worst_slowdown: rows.iter().map(Row::slowdown).fold(0.0, f64::max),
         }
     }
 }
@@ -98,9 +101,9 @@ impl fmt::Display for Summary {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             out,
-            "{}: p99 latency rose more than {SLOWER_MAX}x in {} of {} attacks (worst: {:.1}x); p99 without an \
+            "{}: p99 latency rose more than {SLOWDOWN_MAX}x in {} of {} attacks (worst: {:.1}x); p99 without an \
              attack: {:.1} ms",
-            self.server, self.over, self.attacks, self.slowest, self.rest_ms
+            self.server, self.over_limit, self.attacks, self.worst_slowdown, self.baseline_ms
         )
     }
 }

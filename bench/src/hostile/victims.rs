@@ -9,14 +9,14 @@ use quorate_net::client::{Client, Config, Endpoint};
 use quorate_proto::etcdserverpb as pb;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
-use super::LOOK_INTERVAL;
+use super::MEMORY_SAMPLE_INTERVAL;
 
 /// How many there are.
 const CLIENTS: usize = 4;
 /// Between the beginnings of two calls of one of them, if it calls now and then.
-const PACE: Duration = Duration::from_millis(10);
+const REQUEST_INTERVAL: Duration = Duration::from_millis(10);
 /// What is there to be read: so many values of so many bytes.
-const FILLED: (usize, usize) = (80, 100_000);
+const PRELOAD: (usize, usize) = (80, 100_000);
 
 /// No call takes longer: it is given up before.
 const LATENCY_MAX_US: u64 = 60_000_000;
@@ -67,48 +67,48 @@ impl Victims {
     }
 
     /// One linearizable read on each connection.
-    pub(super) async fn ask(&self) -> Result<(), String> {
+    pub(super) async fn probe(&self) -> Result<(), String> {
         for client in &self.clients {
             let range = pb::RangeRequest {
                 key: "victim".into(),
                 ..pb::RangeRequest::default()
             };
-            let answer = client.range(range).await;
-            answer.map_err(|error| error.to_string())?;
+            let response = client.range(range).await;
+            response.map_err(|error| error.to_string())?;
         }
         Ok(())
     }
 
     /// Writes something that is worth an attacker's reading.
     pub(super) async fn fill(&self) -> Result<(), String> {
-        let (count, bytes) = FILLED;
+        let (count, bytes) = PRELOAD;
         for number in 0..count {
             let put = put(format!("filled/{number}"), vec![b'f'; bytes]);
-            let answer = self.clients[0].put(put).await;
-            answer.map_err(|error| error.to_string())?;
+            let response = self.clients[0].put(put).await;
+            response.map_err(|error| error.to_string())?;
         }
         Ok(())
     }
 
     /// Calls for some time, and looks at something now and then.
-    pub(super) async fn work(&self, time: Duration, mut look: impl FnMut()) -> Latencies {
-        let sum = RefCell::new(Latencies::new());
+    pub(super) async fn measure(&self, time: Duration, mut sample: impl FnMut()) -> Latencies {
+        let latencies = RefCell::new(Latencies::new());
         let end = Instant::now() + time;
-        let looking = async {
+        let sampling = async {
             while Instant::now() < end {
-                look();
-                sleep(LOOK_INTERVAL).await;
+                sample();
+                sleep(MEMORY_SAMPLE_INTERVAL).await;
             }
         };
         let callers = self.clients.iter();
         let callers = callers.flat_map(|client| vec![client; self.in_flight.max(1)]);
-        let calling = join_all(callers.map(|client| self.call_until(client, end, &sum)));
-        tokio::join!(looking, calling);
-        sum.into_inner()
+        let calling = join_all(callers.map(|client| self.call_until(client, end, &latencies)));
+        tokio::join!(sampling, calling);
+        latencies.into_inner()
     }
 
-    async fn call_until(&self, client: &Client, end: Instant, sum: &RefCell<Latencies>) {
-        let mut pace = interval(PACE);
+    async fn call_until(&self, client: &Client, end: Instant, latencies: &RefCell<Latencies>) {
+        let mut pace = interval(REQUEST_INTERVAL);
         pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut is_write = false;
         while Instant::now() < end {
@@ -116,7 +116,7 @@ impl Victims {
                 pace.tick().await;
             }
             is_write = !is_write;
-            let began = Instant::now();
+            let started = Instant::now();
             let call = async {
                 if is_write {
                     let put = put("victim".to_owned(), b"alive".to_vec());
@@ -129,14 +129,14 @@ impl Victims {
                     client.range(range).await.map(|_| ())
                 }
             };
-            let answer = timeout(Duration::from_secs(5), call).await;
-            let mut sum = sum.borrow_mut();
-            sum.calls += 1;
-            match answer {
-                Ok(Ok(())) => sum
+            let response = timeout(Duration::from_secs(5), call).await;
+            let mut latencies = latencies.borrow_mut();
+            latencies.calls += 1;
+            match response {
+                Ok(Ok(())) => latencies
                     .histogram
-                    .saturating_record(began.elapsed().as_micros() as u64),
-                _ => sum.failed += 1,
+                    .saturating_record(started.elapsed().as_micros() as u64),
+                _ => latencies.failed += 1,
             }
         }
     }

@@ -22,13 +22,13 @@ pub(super) const END_HEADERS: u8 = 4;
 
 /// A frame. Its length says what `payload` has.
 pub(super) fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
-    let mut bytes = head(payload.len() as u32, kind, flags, stream);
+    let mut bytes = frame_header(payload.len() as u32, kind, flags, stream);
     bytes.extend_from_slice(payload);
     bytes
 }
 
 /// The nine bytes before a payload of this length.
-pub(super) fn head(length: u32, kind: u8, flags: u8, stream: u32) -> Vec<u8> {
+pub(super) fn frame_header(length: u32, kind: u8, flags: u8, stream: u32) -> Vec<u8> {
     let mut bytes = length.to_be_bytes()[1..].to_vec();
     bytes.extend([kind, flags]);
     bytes.extend(stream.to_be_bytes());
@@ -60,7 +60,7 @@ pub(super) fn integer(bytes: &mut Vec<u8>, number: usize) {
 }
 
 /// The headers of a call.
-pub(super) fn call(path: &str) -> Vec<u8> {
+pub(super) fn request_headers(path: &str) -> Vec<u8> {
     [
         header(":method", b"POST"),
         header(":scheme", b"http"),
@@ -73,7 +73,7 @@ pub(super) fn call(path: &str) -> Vec<u8> {
 }
 
 /// A message of a call: not compressed, its length, and itself.
-pub(super) fn message(bytes: &[u8]) -> Vec<u8> {
+pub(super) fn grpc_message(bytes: &[u8]) -> Vec<u8> {
     let mut framed = vec![0];
     framed.extend((bytes.len() as u32).to_be_bytes());
     framed.extend_from_slice(bytes);
@@ -81,9 +81,9 @@ pub(super) fn message(bytes: &[u8]) -> Vec<u8> {
 }
 
 /// A whole call with one message, ended. Messages are cut into frames of the smallest limit that every server has.
-pub(super) fn whole_call(stream: u32, path: &str, bytes: &[u8]) -> Vec<u8> {
-    let mut frames = frame(HEADERS, END_HEADERS, stream, &call(path));
-    let framed = message(bytes);
+pub(super) fn unary_call(stream: u32, path: &str, bytes: &[u8]) -> Vec<u8> {
+    let mut frames = frame(HEADERS, END_HEADERS, stream, &request_headers(path));
+    let framed = grpc_message(bytes);
     let mut pieces = framed.chunks(16 * 1024).peekable();
     while let Some(piece) = pieces.next() {
         let flags = if pieces.peek().is_none() {
@@ -97,7 +97,10 @@ pub(super) fn whole_call(stream: u32, path: &str, bytes: &[u8]) -> Vec<u8> {
 }
 
 /// Begins a connection, with these settings (identifier, value).
-pub(super) async fn greet(stream: &mut TcpStream, settings: &[(u16, u32)]) -> io::Result<()> {
+pub(super) async fn send_preface(
+    stream: &mut TcpStream,
+    settings: &[(u16, u32)],
+) -> io::Result<()> {
     let mut payload = Vec::new();
     for (identifier, value) in settings {
         payload.extend(identifier.to_be_bytes());

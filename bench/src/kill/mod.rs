@@ -13,8 +13,8 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
 use crate::cluster::Cluster;
-use crate::recorded::{self, Manner, Shared};
-use quorate_sim_real::patience::until_by_attempts;
+use crate::recorded::{self, ClientConfig, HistoryRecorder};
+use quorate_sim_real::retry::until_with_attempt_timeout;
 
 /// What to kill, and how often.
 #[derive(Args)]
@@ -58,9 +58,9 @@ pub(crate) async fn run(options: Options) -> Result<bool, String> {
     for number in 0..cluster.size() {
         cluster.start(number)?;
     }
-    wait_until_served(&cluster.client_urls()).await?;
-    let shared = Shared::new();
-    let is_over = Arc::new(AtomicBool::new(false));
+    wait_until_ready(&cluster.client_urls()).await?;
+    let recorder = HistoryRecorder::new();
+    let is_done = Arc::new(AtomicBool::new(false));
     let mut clients = Vec::new();
     for number in 0..options.clients {
         let members = cluster
@@ -68,26 +68,26 @@ pub(crate) async fn run(options: Options) -> Result<bool, String> {
             .iter()
             .map(|url| recorded::connect(url))
             .collect::<Result<Vec<_>, _>>()?;
-        let manner = Manner {
+        let config = ClientConfig {
             number,
             seed: options.seed,
-            rest: Duration::ZERO,
-            is_over: Arc::clone(&is_over),
+            think_time: Duration::ZERO,
+            is_done: Arc::clone(&is_done),
         };
         clients.push(tokio::spawn(recorded::client(
-            Arc::clone(&shared),
-            manner,
+            Arc::clone(&recorder),
+            config,
             members,
         )));
     }
-    let hurt = hurt(&mut cluster, &options).await;
-    is_over.store(true, Ordering::Relaxed);
+    let injected = inject_faults(&mut cluster, &options).await;
+    is_done.store(true, Ordering::Relaxed);
     for client in clients {
         client.await.map_err(|error| error.to_string())?;
     }
-    hurt?;
+    injected?;
     let urls = cluster.client_urls();
-    let verdict = recorded::judge(&urls, &shared, None, options.history.as_deref()).await;
+    let verdict = recorded::check(&urls, &recorder, None, options.history.as_deref()).await;
     drop(cluster);
     match verdict {
         Ok(report) => {
@@ -108,42 +108,42 @@ pub(crate) async fn run(options: Options) -> Result<bool, String> {
 }
 
 /// Carries out the faults, one after the other, with some healthy time between them.
-async fn hurt(cluster: &mut Cluster, options: &Options) -> Result<(), String> {
+async fn inject_faults(cluster: &mut Cluster, options: &Options) -> Result<(), String> {
     let mut random = SmallRng::seed_from_u64(options.seed);
     let mut longest = Duration::ZERO;
     for fault in 1..=options.faults {
         tokio::time::sleep(Duration::from_millis(random.random_range(100..1500))).await;
         let number = random.random_range(0..cluster.size());
-        let rest = Duration::from_millis(random.random_range(0..2500));
+        let downtime = Duration::from_millis(random.random_range(0..2500));
         let name = match random.random_range(0..10) {
             0..5 => {
                 cluster.kill(number);
-                tokio::time::sleep(rest).await;
+                tokio::time::sleep(downtime).await;
                 cluster.start(number)?;
                 format!("kill -9 of member {number}")
             }
             5..7 => {
                 (0..cluster.size()).for_each(|number| cluster.kill(number));
-                tokio::time::sleep(rest / 4).await;
+                tokio::time::sleep(downtime / 4).await;
                 (0..cluster.size()).try_for_each(|number| cluster.start(number))?;
                 "kill -9 of all members".to_string()
             }
             _ => {
                 let leader = leader(&cluster.client_urls()).await.unwrap_or(number);
                 cluster.pause(leader, true);
-                tokio::time::sleep(rest + Duration::from_millis(500)).await;
+                tokio::time::sleep(downtime + Duration::from_millis(500)).await;
                 cluster.pause(leader, false);
                 format!("pause of the leader, member {leader}")
             }
         };
-        let began = Instant::now();
-        wait_until_served(&cluster.client_urls()).await?;
-        longest = longest.max(began.elapsed());
+        let started = Instant::now();
+        wait_until_ready(&cluster.client_urls()).await?;
+        longest = longest.max(started.elapsed());
         eprintln!(
             "fault {fault}: {name}; recovered in {:.1?}",
-            began.elapsed()
+            started.elapsed()
         );
-        if let Some((number, log)) = cluster.died() {
+        if let Some((number, log)) = cluster.exited_member() {
             return Err(format!(
                 "member {number} exited unexpectedly after fault {fault}:\n{log}"
             ));
@@ -154,10 +154,10 @@ async fn hurt(cluster: &mut Cluster, options: &Options) -> Result<(), String> {
 }
 
 /// Waits until every member answers a linearizable read.
-async fn wait_until_served(urls: &[String]) -> Result<(), String> {
+async fn wait_until_ready(urls: &[String]) -> Result<(), String> {
     for url in urls {
         let mut client = recorded::connect(url)?;
-        until_by_attempts(
+        until_with_attempt_timeout(
             &format!("waiting for {url} to serve requests"),
             Duration::from_secs(2),
             async || {
@@ -165,8 +165,8 @@ async fn wait_until_served(urls: &[String]) -> Result<(), String> {
                     key: Bytes::from_static(b"probe"),
                     ..Default::default()
                 };
-                let answer = client.range(get).await;
-                answer.map_err(|status| status.to_string())
+                let response = client.range(get).await;
+                response.map_err(|status| status.to_string())
             },
         )
         .await?;

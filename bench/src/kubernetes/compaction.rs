@@ -5,40 +5,40 @@ use std::time::{Duration, Instant};
 
 use quorate_proto::etcdserverpb as pb;
 
-use super::report::{Figure, Target};
+use super::report::{Metric, Target};
 use super::requests;
-use super::server::{Server, ask};
+use super::server::{Server, unary};
 use super::writer::{Pace, Write, Writer};
-use super::{Bench, OBJECTS, Scale, ten_kilobytes};
+use super::{Benchmark, OBJECTS, Scale, pod_10kb};
 
 const OBJECTS_COUNT: usize = 1_000;
 const WRITERS: usize = 16;
 /// Versions between two compactions: what a thousand updates a second leave in ten seconds.
-const VERSIONS: usize = 10_000;
+const WRITES_PER_COMPACTION: usize = 10_000;
 /// The time after a compaction has begun that is held against the time before, unless it takes longer.
-const WINDOW: Duration = Duration::from_millis(500);
-const PATIENCE: Duration = Duration::from_secs(60);
+const MIN_WINDOW: Duration = Duration::from_millis(500);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) struct Compaction {
     objects: Writer,
     values: Vec<Vec<u8>>,
 }
 
-impl Bench for Compaction {
+impl Benchmark for Compaction {
     const NAME: &'static str = "compaction";
-    const FIGURES: &'static [Figure] = &[
-        Figure {
-            what: "drop in write throughput during compaction",
+    const METRICS: &'static [Metric] = &[
+        Metric {
+            label: "drop in write throughput during compaction",
             unit: "%",
             target: Target::AtMost(10.0),
         },
-        Figure {
-            what: "max write latency during compaction",
+        Metric {
+            label: "max write latency during compaction",
             unit: "ms",
             target: Target::None,
         },
-        Figure {
-            what: "write throughput before compaction",
+        Metric {
+            label: "write throughput before compaction",
             unit: "1/s",
             target: Target::None,
         },
@@ -47,8 +47,8 @@ impl Bench for Compaction {
     fn prepare(server: &Server, _: Scale) -> Result<Self, String> {
         let keys = (0..OBJECTS_COUNT as u64).map(|pod| OBJECTS.pod(pod, 0).0);
         let mut objects = Writer::new(server, keys)?;
-        objects.create(&mut ten_kilobytes)?;
-        let values = (0..OBJECTS_COUNT).map(|number| ten_kilobytes(number, 0));
+        objects.create(&mut pod_10kb)?;
+        let values = (0..OBJECTS_COUNT).map(|number| pod_10kb(number, 0));
         Ok(Self {
             objects,
             values: values.collect(),
@@ -56,7 +56,7 @@ impl Bench for Compaction {
     }
 
     fn round(&mut self, server: &Server) -> Result<Vec<f64>, String> {
-        let (sent, is_over) = (AtomicUsize::new(0), AtomicBool::new(false));
+        let (sent, is_done) = (AtomicUsize::new(0), AtomicBool::new(false));
         let mut value = |number: usize, version: u64| {
             // An update changes little, and making it anew would take more than sending it.
             let mut value = self.values[number].clone();
@@ -65,8 +65,8 @@ impl Bench for Compaction {
         };
         let (writes, compacted) = std::thread::scope(|scope| {
             let compacting = scope.spawn(|| {
-                let compacted = compact_later(server, &sent);
-                is_over.store(true, Ordering::Relaxed);
+                let compacted = compact_after_writes(server, &sent);
+                is_done.store(true, Ordering::Relaxed);
                 compacted
             });
             let pace = Pace::InFlight(WRITERS);
@@ -74,20 +74,20 @@ impl Bench for Compaction {
                 .objects
                 .write(0..OBJECTS_COUNT, pace, &mut value, &mut |count| {
                     sent.store(count, Ordering::Relaxed);
-                    !is_over.load(Ordering::Relaxed)
+                    !is_done.load(Ordering::Relaxed)
                 });
             Ok::<_, String>((writes?, compacting.join().expect("no panic")?))
         })?;
-        let [began, ended] = compacted;
-        let first = writes.first().map_or(began, |write| write.due);
-        let before = rate(&writes, first, began);
-        let meanwhile = rate(&writes, began, ended);
-        let waits = writes
+        let [started, ended] = compacted;
+        let first = writes.first().map_or(started, |write| write.due);
+        let before = throughput(&writes, first, started);
+        let during = throughput(&writes, started, ended);
+        let overlapping = writes
             .iter()
-            .filter(|write| write.answered >= began && write.due <= ended);
-        let longest = waits.map(Write::took).max().unwrap_or_default();
+            .filter(|write| write.acked >= started && write.due <= ended);
+        let longest = overlapping.map(Write::latency).max().unwrap_or_default();
         Ok(vec![
-            (1.0 - meanwhile / before) * 100.0,
+            (1.0 - during / before) * 100.0,
             longest.as_secs_f64() * 1000.0,
             before,
         ])
@@ -96,11 +96,13 @@ impl Bench for Compaction {
 
 /// Waits until enough was written and forgets all history; returns when that began, and when it had ended or the window was
 /// over.
-fn compact_later(server: &Server, sent: &AtomicUsize) -> Result<[Instant; 2], String> {
+fn compact_after_writes(server: &Server, sent: &AtomicUsize) -> Result<[Instant; 2], String> {
     let since = Instant::now();
-    while sent.load(Ordering::Relaxed) < VERSIONS {
-        if since.elapsed() > PATIENCE {
-            return Err(server.fail(&format!("{VERSIONS} writes did not finish within a minute")));
+    while sent.load(Ordering::Relaxed) < WRITES_PER_COMPACTION {
+        if since.elapsed() > TIMEOUT {
+            return Err(server.fail(&format!(
+                "{WRITES_PER_COMPACTION} writes did not finish within a minute"
+            )));
         }
         std::thread::sleep(Duration::from_millis(5));
     }
@@ -110,18 +112,18 @@ fn compact_later(server: &Server, sent: &AtomicUsize) -> Result<[Instant; 2], St
         revision: server.revision()?,
         physical: true,
     };
-    let began = Instant::now();
-    let _: pb::CompactionResponse = ask(&mut connection, requests::COMPACT, &compact)?;
-    std::thread::sleep(WINDOW.saturating_sub(began.elapsed()));
-    Ok([began, Instant::now()])
+    let started = Instant::now();
+    let _: pb::CompactionResponse = unary(&mut connection, requests::COMPACT, &compact)?;
+    std::thread::sleep(MIN_WINDOW.saturating_sub(started.elapsed()));
+    Ok([started, Instant::now()])
 }
 
 /// Writes a second that were answered in this time.
-fn rate(writes: &[Write], from: Instant, to: Instant) -> f64 {
-    let answered = writes
+fn throughput(writes: &[Write], from: Instant, to: Instant) -> f64 {
+    let completed = writes
         .iter()
-        .filter(|write| write.answered >= from && write.answered < to);
-    answered.count() as f64 / (to - from).as_secs_f64()
+        .filter(|write| write.acked >= from && write.acked < to);
+    completed.count() as f64 / (to - from).as_secs_f64()
 }
 
 #[cfg(test)]
@@ -129,15 +131,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn writes_count_when_they_are_answered() {
+    fn throughput_counts_writes_by_completion_time() {
         let zero = Instant::now();
         let at = |ms| zero + Duration::from_millis(ms);
-        let write = |answered| Write {
+        let write = |completed| Write {
             due: zero,
-            answered: at(answered),
+            acked: at(completed),
             revision: 1,
         };
         let writes = [write(99), write(100), write(199), write(200)];
-        assert!((rate(&writes, at(100), at(200)) - 20.0).abs() < 1e-9);
+        assert!((throughput(&writes, at(100), at(200)) - 20.0).abs() < 1e-9);
     }
 }

@@ -2,11 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use super::report::{Figure, Target};
+use super::report::{Metric, Target};
 use super::server::Server;
-use super::watcher::{Last, Watcher};
+use super::watcher::{FinalRevision, Watcher};
 use super::writer::{Pace, Writer};
-use super::{Bench, NODE_LEASES, OBJECTS, Scale};
+use super::{Benchmark, NODE_LEASES, OBJECTS, Scale};
 use crate::quantile::quantile_ms;
 
 /// Nodes, and how many of them write in a second.
@@ -22,21 +22,21 @@ pub(super) struct Heartbeats {
     time: Duration,
 }
 
-impl Bench for Heartbeats {
+impl Benchmark for Heartbeats {
     const NAME: &'static str = "heartbeats";
-    const FIGURES: &'static [Figure] = &[
-        Figure {
-            what: "p99 latency at 500 writes/s",
+    const METRICS: &'static [Metric] = &[
+        Metric {
+            label: "p99 latency at 500 writes/s",
             unit: "ms",
             target: Target::AtMostOfEtcd(0.2),
         },
-        Figure {
-            what: "p99 latency at 1,500 writes/s",
+        Metric {
+            label: "p99 latency at 1,500 writes/s",
             unit: "ms",
             target: Target::AtMostOfEtcd(0.2),
         },
-        Figure {
-            what: "server CPU at 1,500 writes/s",
+        Metric {
+            label: "server CPU at 1,500 writes/s",
             unit: "cores",
             target: Target::AtMost(0.3),
         },
@@ -49,7 +49,7 @@ impl Bench for Heartbeats {
         nodes.create(&mut heartbeat)?;
         Ok(Self {
             nodes,
-            time: scale.time,
+            time: scale.round_duration,
         })
     }
 
@@ -58,7 +58,7 @@ impl Bench for Heartbeats {
         let mut cores = 0.0;
         for (nodes, rate) in NODES {
             let revision = server.revision()?;
-            let last = Last::default();
+            let last = FinalRevision::default();
             let watchers = (0..API_SERVERS).map(|number| {
                 let others = OTHER_PREFIXES.into_iter().cycle().skip(number);
                 let count = WATCHES / API_SERVERS + usize::from(number < WATCHES % API_SERVERS);
@@ -70,23 +70,26 @@ impl Bench for Heartbeats {
             let writes = std::thread::scope(|scope| {
                 let threads = watchers.into_iter().map(|watcher| {
                     let last = &last;
-                    scope.spawn(move || watcher.follow(last))
+                    scope.spawn(move || watcher.collect_arrivals(last))
                 });
                 let threads: Vec<_> = threads.collect();
-                let (began, cpu) = (Instant::now(), server.cpu_seconds());
+                let (started, cpu) = (Instant::now(), server.cpu_seconds());
                 let writes =
                     self.nodes
                         .write(0..nodes, Pace::PerSecond(rate), &mut heartbeat, &mut |_| {
-                            began.elapsed() < self.time
+                            started.elapsed() < self.time
                         });
-                cores = (server.cpu_seconds() - cpu) / began.elapsed().as_secs_f64();
-                last.tell_of(&writes);
+                cores = (server.cpu_seconds() - cpu) / started.elapsed().as_secs_f64();
+                last.set_from(&writes);
                 for thread in threads {
                     thread.join().expect("no panic")?;
                 }
                 writes
             })?;
-            figures.push(quantile_ms(writes.iter().map(|write| write.took()), 0.99));
+            figures.push(quantile_ms(
+                writes.iter().map(|write| write.latency()),
+                0.99,
+            ));
         }
         figures.push(cores);
         Ok(figures)

@@ -5,31 +5,35 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use quorate_proto::etcdserverpb as pb;
 
-use super::report::{Figure, Target};
+use super::report::{Metric, Target};
 use super::requests;
-use super::server::{Server, ask, decode, encode};
+use super::server::{Server, decode, encode, unary};
 use super::writer::Writer;
-use super::{Bench, OBJECTS, PODS, Scale, ten_kilobytes};
-use crate::http2::What;
+use super::{Benchmark, OBJECTS, PODS, Scale, pod_10kb};
+use crate::http2::EventKind;
 
-const COUNT: usize = 30_000;
+const POD_COUNT: usize = 30_000;
 /// They start at once.
 const API_SERVERS: usize = 3;
 
 /// How a list is asked for.
 #[derive(Clone, Copy)]
-enum Way {
+enum ListMode {
     Stream,
     PagesOf(i64),
 }
 
-const WAYS: [Way; 3] = [Way::Stream, Way::PagesOf(500), Way::PagesOf(10_000)];
+const LIST_MODES: [ListMode; 3] = [
+    ListMode::Stream,
+    ListMode::PagesOf(500),
+    ListMode::PagesOf(10_000),
+];
 
 pub(super) struct Lists;
 
-impl Bench for Lists {
+impl Benchmark for Lists {
     const NAME: &'static str = "lists";
-    const FIGURES: &'static [Figure] = &[
+    const METRICS: &'static [Metric] = &[
         time("time to fill three caches with RangeStream"),
         memory("extra memory with RangeStream"),
         time("time with pages of 500"),
@@ -39,19 +43,19 @@ impl Bench for Lists {
     ];
 
     fn prepare(server: &Server, _: Scale) -> Result<Self, String> {
-        let keys = (0..COUNT as u64).map(|pod| OBJECTS.pod(pod, 0).0);
+        let keys = (0..POD_COUNT as u64).map(|pod| OBJECTS.pod(pod, 0).0);
         let mut pods = Writer::new(server, keys)?;
-        pods.create(&mut ten_kilobytes)?;
+        pods.create(&mut pod_10kb)?;
         Ok(Self)
     }
 
     fn round(&mut self, server: &Server) -> Result<Vec<f64>, String> {
         let mut figures = Vec::new();
-        for way in WAYS {
-            let rest = server.resident_bytes();
-            server.forget_peak();
+        for mode in LIST_MODES {
+            let idle_bytes = server.resident_bytes();
+            server.reset_peak();
             let took = std::thread::scope(|scope| {
-                let threads = (0..API_SERVERS).map(|_| scope.spawn(|| fill_cache(server, way)));
+                let threads = (0..API_SERVERS).map(|_| scope.spawn(|| fill_cache(server, mode)));
                 let threads: Vec<_> = threads.collect();
                 let times = threads
                     .into_iter()
@@ -60,39 +64,39 @@ impl Bench for Lists {
                 Ok::<_, String>(times.into_iter().max().unwrap_or_default())
             })?;
             figures.push(took.as_secs_f64());
-            let more = server.peak_bytes().saturating_sub(rest);
-            figures.push(more as f64 / 1e6);
+            let extra_bytes = server.peak_bytes().saturating_sub(idle_bytes);
+            figures.push(extra_bytes as f64 / 1e6);
         }
         Ok(figures)
     }
 }
 
-const fn time(what: &'static str) -> Figure {
-    Figure {
-        what,
+const fn time(label: &'static str) -> Metric {
+    Metric {
+        label,
         unit: "s",
         target: Target::AtMostOfEtcd(0.5),
     }
 }
 
-const fn memory(what: &'static str) -> Figure {
-    Figure {
-        what,
+const fn memory(label: &'static str) -> Metric {
+    Metric {
+        label,
         unit: "MB",
         target: Target::AtMost(50.0),
     }
 }
 
 /// Reads all objects; returns how long that took.
-fn fill_cache(server: &Server, way: Way) -> Result<Duration, String> {
-    let began = Instant::now();
-    let count = match way {
-        Way::Stream => stream(server)?,
-        Way::PagesOf(limit) => pages(server, limit)?,
+fn fill_cache(server: &Server, mode: ListMode) -> Result<Duration, String> {
+    let started = Instant::now();
+    let count = match mode {
+        ListMode::Stream => stream(server)?,
+        ListMode::PagesOf(limit) => pages(server, limit)?,
     };
     match count {
-        COUNT => Ok(began.elapsed()),
-        _ => Err(server.fail(&format!("a list returned {count} of {COUNT} objects"))),
+        POD_COUNT => Ok(started.elapsed()),
+        _ => Err(server.fail(&format!("a list returned {count} of {POD_COUNT} objects"))),
     }
 }
 
@@ -104,21 +108,21 @@ fn stream(server: &Server) -> Result<usize, String> {
     let (mut count, mut revision) = (0, 0);
     let mut events = Vec::new();
     loop {
-        let turned = connection.turn(None, &mut events);
-        turned.map_err(|error| server.fail(&format!("RangeStream: {error}")))?;
+        let polled = connection.exchange(None, &mut events);
+        polled.map_err(|error| server.fail(&format!("RangeStream: {error}")))?;
         for event in events.drain(..) {
-            match event.what {
-                What::Message(message) => {
-                    let piece: pb::RangeStreamResponse = decode(message)?;
-                    let piece = piece.range_response.unwrap_or_default();
-                    count += piece.kvs.len();
-                    revision = piece.header.unwrap_or_default().revision;
+            match event.kind {
+                EventKind::Message(message) => {
+                    let chunk: pb::RangeStreamResponse = decode(message)?;
+                    let chunk = chunk.range_response.unwrap_or_default();
+                    count += chunk.kvs.len();
+                    revision = chunk.header.unwrap_or_default().revision;
                 }
                 // The last piece alone tells the revision.
-                What::End if revision == 0 => {
+                EventKind::End if revision == 0 => {
                     return Err(server.fail(&"RangeStream: the request was rejected"));
                 }
-                What::End => return Ok(count),
+                EventKind::End => return Ok(count),
             }
         }
     }
@@ -130,13 +134,13 @@ fn pages(server: &Server, limit: i64) -> Result<usize, String> {
     let mut from = Bytes::from_static(PODS.as_bytes());
     loop {
         let list = requests::list(PODS, from, limit, revision);
-        let page: pb::RangeResponse = ask(&mut connection, requests::RANGE, &list)?;
+        let page: pb::RangeResponse = unary(&mut connection, requests::RANGE, &list)?;
         count += page.kvs.len();
         let last = page.kvs.last().filter(|_| page.more);
         let Some(last) = last else {
             return Ok(count);
         };
-        from = requests::after(&last.key);
+        from = requests::next_key(&last.key);
         if revision == 0 {
             revision = page.header.unwrap_or_default().revision;
         }

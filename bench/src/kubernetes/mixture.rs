@@ -8,19 +8,19 @@ use quorate_proto::etcdserverpb as pb;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-use super::report::{Figure, Target};
+use super::report::{Metric, Target};
 use super::server::{Server, decode, encode};
-use super::{Bench, OBJECTS, Scale, requests};
-use crate::http2::{Connection, Method, What};
+use super::{Benchmark, OBJECTS, Scale, requests};
+use crate::http2::{Connection, EventKind, Method};
 use crate::quantile::quantile_ms;
 
 const CLIENTS: usize = 20;
 /// Objects of a client on average; a list asks for as many at once.
-const OBJECTS_EACH: usize = 10;
+const OBJECTS_PER_CLIENT: usize = 10;
 
 /// What is measured by itself. A list is followed by a watch, which ends as soon as it has begun.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum Kind {
+enum RequestKind {
     Get,
     StaleGet,
     GetRevision,
@@ -32,14 +32,18 @@ enum Kind {
     Delete,
 }
 
-const READS: [(Kind, u32); 5] = [
-    (Kind::Get, 5),
-    (Kind::StaleGet, 2),
-    (Kind::GetRevision, 8),
-    (Kind::StaleList, 5),
-    (Kind::List, 80),
+const READS: [(RequestKind, u32); 5] = [
+    (RequestKind::Get, 5),
+    (RequestKind::StaleGet, 2),
+    (RequestKind::GetRevision, 8),
+    (RequestKind::StaleList, 5),
+    (RequestKind::List, 80),
 ];
-const WRITES: [(Kind, u32); 3] = [(Kind::Update, 90), (Kind::Create, 5), (Kind::Delete, 5)];
+const WRITES: [(RequestKind, u32); 3] = [
+    (RequestKind::Update, 90),
+    (RequestKind::Create, 5),
+    (RequestKind::Delete, 5),
+];
 
 pub(super) struct Mixture {
     time: Duration,
@@ -47,11 +51,11 @@ pub(super) struct Mixture {
     rounds: usize,
 }
 
-impl Bench for Mixture {
+impl Benchmark for Mixture {
     const NAME: &'static str = "mixture";
-    const FIGURES: &'static [Figure] = &[
-        Figure {
-            what: "throughput with 20 clients",
+    const METRICS: &'static [Metric] = &[
+        Metric {
+            label: "throughput with 20 clients",
             unit: "1/s",
             target: Target::AtLeastOfEtcd(2.0),
         },
@@ -63,52 +67,63 @@ impl Bench for Mixture {
 
     fn prepare(_: &Server, scale: Scale) -> Result<Self, String> {
         Ok(Self {
-            time: scale.time,
+            time: scale.round_duration,
             rounds: 0,
         })
     }
 
     fn round(&mut self, server: &Server) -> Result<Vec<f64>, String> {
         self.rounds += 1;
-        let mut load = Load::new(server, self.rounds)?;
+        let mut load = LoadGenerator::new(server, self.rounds)?;
         load.run(self.time).map_err(|error| server.fail(&error))?;
-        let of = |kinds: &[Kind]| {
-            let times = load.seen.iter().filter(|(kind, _)| kinds.contains(kind));
+        let p99_of = |kinds: &[RequestKind]| {
+            let times = load
+                .latencies
+                .iter()
+                .filter(|(kind, _)| kinds.contains(kind));
             quantile_ms(times.map(|(_, took)| *took), 0.99)
         };
         Ok(vec![
-            load.seen.len() as f64 / self.time.as_secs_f64(),
-            of(&[Kind::Get, Kind::StaleGet, Kind::GetRevision]),
-            of(&[Kind::List, Kind::StaleList]),
-            of(&[Kind::Watch]),
-            of(&[Kind::Update, Kind::Create, Kind::Delete]),
+            load.latencies.len() as f64 / self.time.as_secs_f64(),
+            p99_of(&[
+                RequestKind::Get,
+                RequestKind::StaleGet,
+                RequestKind::GetRevision,
+            ]),
+            p99_of(&[RequestKind::List, RequestKind::StaleList]),
+            p99_of(&[RequestKind::Watch]),
+            p99_of(&[
+                RequestKind::Update,
+                RequestKind::Create,
+                RequestKind::Delete,
+            ]),
         ])
     }
 }
 
-const fn p99(what: &'static str) -> Figure {
-    Figure {
-        what,
+const fn p99(label: &'static str) -> Metric {
+    Metric {
+        label,
         unit: "ms",
         target: Target::None,
     }
 }
 
 /// Each client has a call of each sort under way, a read and a write.
-struct Load {
+struct LoadGenerator {
     connection: Connection,
     range: Method,
     txn: Method,
     watch: Method,
     clients: Vec<Client>,
-    open: HashMap<u32, Call>,
+    in_flight: HashMap<u32, Call>,
     random: SmallRng,
-    seen: Vec<(Kind, Duration)>,
+    latencies: Vec<(RequestKind, Duration)>,
 }
 
 struct Client {
     prefix: String,
-    made: usize,
+    objects_created: usize,
     /// Keys and the revisions at which they were changed last.
     objects: Vec<(Bytes, i64)>,
     /// The newest revision that it knows.
@@ -117,18 +132,18 @@ struct Client {
 
 struct Call {
     client: usize,
-    kind: Kind,
+    kind: RequestKind,
     key: Bytes,
-    began: Instant,
+    started: Instant,
 }
 
-impl Load {
+impl LoadGenerator {
     fn new(server: &Server, round: usize) -> Result<Self, String> {
         let connection = server.connect()?;
         let revision = server.revision()?;
         let clients = (0..CLIENTS).map(|number| Client {
             prefix: format!("/registry/type-{round}-{number}/default/"),
-            made: 0,
+            objects_created: 0,
             objects: Vec::new(),
             revision,
         });
@@ -138,9 +153,9 @@ impl Load {
             watch: connection.method(requests::WATCH, &[requests::REQUIRE_LEADER]),
             connection,
             clients: clients.collect(),
-            open: HashMap::new(),
+            in_flight: HashMap::new(),
             random: SmallRng::seed_from_u64(1),
-            seen: Vec::new(),
+            latencies: Vec::new(),
         })
     }
 
@@ -151,29 +166,31 @@ impl Load {
         }
         let until = Instant::now() + time;
         let mut events = Vec::new();
-        while !self.open.is_empty() {
-            let turned = self.connection.turn(None, &mut events);
-            turned.map_err(|error| error.to_string())?;
+        while !self.in_flight.is_empty() {
+            let polled = self.connection.exchange(None, &mut events);
+            polled.map_err(|error| error.to_string())?;
             let now = Instant::now();
             for event in events.drain(..) {
                 // The end of a call comes after its answer, and events of a watch may come after it was given up.
-                let Some(call) = self.open.remove(&event.stream) else {
+                let Some(call) = self.in_flight.remove(&event.stream) else {
                     continue;
                 };
-                let What::Message(message) = event.what else {
+                let EventKind::Message(message) = event.kind else {
                     return Err(format!("{:?}: the request was rejected", call.kind));
                 };
-                self.seen.push((call.kind, now - call.began));
-                self.on_answer(&call, message)?;
-                if call.kind == Kind::Watch {
+                self.latencies.push((call.kind, now - call.started));
+                self.on_response(&call, message)?;
+                if call.kind == RequestKind::Watch {
                     self.connection.cancel(event.stream);
                 }
                 if now >= until {
                     continue;
                 }
                 match call.kind {
-                    Kind::Update | Kind::Create | Kind::Delete => self.write(call.client),
-                    Kind::List => self.send(call.client, Kind::Watch),
+                    RequestKind::Update | RequestKind::Create | RequestKind::Delete => {
+                        self.write(call.client)
+                    }
+                    RequestKind::List => self.send(call.client, RequestKind::Watch),
                     _ => self.read(call.client),
                 }
             }
@@ -183,7 +200,7 @@ impl Load {
 
     fn read(&mut self, client: usize) {
         let kind = match self.clients[client].objects.is_empty() {
-            true => Kind::List,
+            true => RequestKind::List,
             false => pick(&mut self.random, &READS),
         };
         self.send(client, kind);
@@ -191,37 +208,40 @@ impl Load {
 
     fn write(&mut self, client: usize) {
         let kind = match self.clients[client].objects.len() {
-            count if count < OBJECTS_EACH / 2 => Kind::Create,
-            count if count > OBJECTS_EACH * 3 / 2 => Kind::Delete,
+            count if count < OBJECTS_PER_CLIENT / 2 => RequestKind::Create,
+            count if count > OBJECTS_PER_CLIENT * 3 / 2 => RequestKind::Delete,
             _ => pick(&mut self.random, &WRITES),
         };
         self.send(client, kind);
     }
 
-    fn send(&mut self, number: usize, kind: Kind) {
+    fn send(&mut self, number: usize, kind: RequestKind) {
         let client = &mut self.clients[number];
-        let place = self.random.random_range(0..client.objects.len().max(1));
-        let known = client.objects.get(place).cloned();
+        let index = self.random.random_range(0..client.objects.len().max(1));
+        let known = client.objects.get(index).cloned();
         let (mut key, revision) = known.unwrap_or((Bytes::new(), 0));
-        if kind == Kind::Create {
-            client.made += 1;
-            key = format!("{}{}", client.prefix, client.made).into();
+        if kind == RequestKind::Create {
+            client.objects_created += 1;
+            key = format!("{}{}", client.prefix, client.objects_created).into();
         }
         let prefix = &client.prefix;
-        let list = |at| requests::list(prefix, prefix.clone().into(), OBJECTS_EACH as i64, at);
+        let list =
+            |at| requests::list(prefix, prefix.clone().into(), OBJECTS_PER_CLIENT as i64, at);
         let value = |key: &Bytes| OBJECTS.heartbeat(key.len() as u64, revision as u64).1;
         let range = match kind {
-            Kind::Get => Some(requests::get(&key, 0)),
-            Kind::StaleGet => Some(requests::get(&key, client.revision)),
-            Kind::GetRevision => Some(requests::get(&Bytes::from_static(b"/registry/pods"), 0)),
-            Kind::List => Some(list(0)),
-            Kind::StaleList => Some(list(client.revision)),
+            RequestKind::Get => Some(requests::get(&key, 0)),
+            RequestKind::StaleGet => Some(requests::get(&key, client.revision)),
+            RequestKind::GetRevision => {
+                Some(requests::get(&Bytes::from_static(b"/registry/pods"), 0))
+            }
+            RequestKind::List => Some(list(0)),
+            RequestKind::StaleList => Some(list(client.revision)),
             _ => None,
         };
         let txn = match kind {
-            Kind::Update => Some(requests::update(&key, value(&key), revision)),
-            Kind::Create => Some(requests::create(&key, value(&key), 0)),
-            Kind::Delete => Some(requests::delete(&key, revision)),
+            RequestKind::Update => Some(requests::update(&key, value(&key), revision)),
+            RequestKind::Create => Some(requests::create(&key, value(&key), 0)),
+            RequestKind::Delete => Some(requests::delete(&key, revision)),
             _ => None,
         };
         let connection = &mut self.connection;
@@ -230,7 +250,7 @@ impl Load {
         } else if let Some(txn) = txn {
             connection.call(&self.txn, |out| encode(&txn, out))
         } else {
-            let stream = connection.begin(&self.watch);
+            let stream = connection.open_stream(&self.watch);
             let watch = requests::watch(prefix, client.revision);
             connection.send(stream, |out| encode(&watch, out), false);
             stream
@@ -239,29 +259,32 @@ impl Load {
             client: number,
             kind,
             key,
-            began: Instant::now(),
+            started: Instant::now(),
         };
-        self.open.insert(stream, call);
+        self.in_flight.insert(stream, call);
     }
 
-    fn on_answer(&mut self, call: &Call, message: Bytes) -> Result<(), String> {
+    fn on_response(&mut self, call: &Call, message: Bytes) -> Result<(), String> {
         let client = &mut self.clients[call.client];
-        if matches!(call.kind, Kind::Update | Kind::Create | Kind::Delete) {
-            let answer: pb::TxnResponse = decode(message)?;
-            if !answer.succeeded {
+        if matches!(
+            call.kind,
+            RequestKind::Update | RequestKind::Create | RequestKind::Delete
+        ) {
+            let response: pb::TxnResponse = decode(message)?;
+            if !response.succeeded {
                 return Err(format!(
                     "{:?}: another client modified the object",
                     call.kind
                 ));
             }
-            client.revision = answer.header.unwrap_or_default().revision;
+            client.revision = response.header.unwrap_or_default().revision;
             client.objects.retain(|(key, _)| *key != call.key);
-            if call.kind != Kind::Delete {
+            if call.kind != RequestKind::Delete {
                 client.objects.push((call.key.clone(), client.revision));
             }
-        } else if call.kind != Kind::Watch {
-            let answer: pb::RangeResponse = decode(message)?;
-            let revision = answer.header.unwrap_or_default().revision;
+        } else if call.kind != RequestKind::Watch {
+            let response: pb::RangeResponse = decode(message)?;
+            let revision = response.header.unwrap_or_default().revision;
             client.revision = client.revision.max(revision);
         }
         Ok(())
@@ -269,7 +292,7 @@ impl Load {
 }
 
 /// One of the kinds, by weight.
-fn pick(random: &mut SmallRng, kinds: &[(Kind, u32)]) -> Kind {
+fn pick(random: &mut SmallRng, kinds: &[(RequestKind, u32)]) -> RequestKind {
     let all = kinds.iter().map(|(_, weight)| weight).sum();
     let mut left: u32 = random.random_range(0..all);
     for (kind, weight) in kinds {

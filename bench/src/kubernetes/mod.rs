@@ -4,7 +4,6 @@
 //! One process is all clients. They cost little (`http2`), and the report says how much.
 
 mod compaction;
-mod delays;
 mod fan_out;
 mod heartbeats;
 mod leases;
@@ -15,6 +14,7 @@ mod report;
 mod requests;
 mod server;
 mod slow_disk;
+mod watch_latency;
 mod watcher;
 mod writer;
 
@@ -27,7 +27,7 @@ use crate::compare::process::cpu_seconds;
 use crate::memory;
 use crate::memory::objects::Objects;
 pub(crate) use report::Spread;
-use report::{Figure, Row, Target, number, table};
+use report::{Metric, Row, Target, format_number, table};
 use server::Server;
 
 /// What to measure.
@@ -41,7 +41,7 @@ pub(crate) struct Options {
     etcd: PathBuf,
     /// Run only these workloads (comma-separated).
     #[arg(long, value_enum, value_delimiter = ',')]
-    only: Vec<Load>,
+    only: Vec<Workload>,
     /// Number of rounds per workload and server. The median is reported.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..))]
     rounds: u64,
@@ -67,7 +67,7 @@ pub(crate) struct Options {
 
 /// The benches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Load {
+enum Workload {
     /// 5,000 and then 15,000 nodes send heartbeats.
     Heartbeats,
     /// Three API servers start, and each lists 30,000 objects.
@@ -89,7 +89,11 @@ enum Load {
     Leases,
 }
 
-const SHORT: [Load; 3] = [Load::Heartbeats, Load::Progress, Load::Compaction];
+const SHORT: [Workload; 3] = [
+    Workload::Heartbeats,
+    Workload::Progress,
+    Workload::Compaction,
+];
 
 const OBJECTS: Objects = Objects { seed: 1 };
 const NODE_LEASES: &str = "/registry/leases/kube-node-lease/";
@@ -101,17 +105,17 @@ const EVENTS: &str = "/registry/events/";
 struct Scale {
     rounds: u64,
     /// Of a round.
-    time: Duration,
+    round_duration: Duration,
 }
 
 /// A load on one server, which goes on where its last round has ended.
-trait Bench: Sized {
+trait Benchmark: Sized {
     const NAME: &'static str;
     /// What a round shows, in this order.
-    const FIGURES: &'static [Figure];
+    const METRICS: &'static [Metric];
 
     /// A command that runs the server.
-    fn run_by() -> Vec<String> {
+    fn wrapper() -> Vec<String> {
         Vec::new()
     }
 
@@ -125,32 +129,32 @@ trait Bench: Sized {
 pub(crate) async fn run(options: &Options) -> Result<bool, String> {
     let disk = options.directory.clone().unwrap_or_else(std::env::temp_dir);
     let directory = disk.join(format!("quorate-kubernetes-{}", std::process::id()));
-    let loads = match (options.short, &options.only[..]) {
+    let workloads = match (options.short, &options.only[..]) {
         (true, _) => &SHORT[..],
-        (false, []) => Load::value_variants(),
+        (false, []) => Workload::value_variants(),
         (false, only) => only,
     };
     let scale = match options.short {
         true => Scale {
             rounds: 2,
-            time: Duration::from_secs(2),
+            round_duration: Duration::from_secs(2),
         },
         false => Scale {
             rounds: options.rounds,
-            time: Duration::from_secs(options.seconds),
+            round_duration: Duration::from_secs(options.seconds),
         },
     };
     let mut rows = Vec::new();
     let mut failures = Vec::new();
-    for load in loads {
-        let measured = measure(options, &directory, *load, scale).await;
+    for workload in workloads {
+        let measured = measure(options, &directory, *workload, scale).await;
         let _ = std::fs::remove_dir_all(&directory);
         match measured {
-            Ok(of_load) => rows.extend(of_load),
-            Err(error) => failures.push(format!("{load:?}: {error}")),
+            Ok(workload_rows) => rows.extend(workload_rows),
+            Err(error) => failures.push(format!("{workload:?}: {error}")),
         }
     }
-    store(&options.output, &rows)?;
+    write_report(&options.output, &rows)?;
     if !failures.is_empty() {
         return Err(failures.join("\n"));
     }
@@ -160,25 +164,25 @@ pub(crate) async fn run(options: &Options) -> Result<bool, String> {
 async fn measure(
     options: &Options,
     directory: &Path,
-    load: Load,
+    workload: Workload,
     scale: Scale,
 ) -> Result<Vec<Row>, String> {
-    let of = match load {
-        Load::Heartbeats => alternate::<heartbeats::Heartbeats>,
-        Load::Lists => alternate::<lists::Lists>,
-        Load::Progress => alternate::<progress::Progress>,
-        Load::Mixture => alternate::<mixture::Mixture>,
-        Load::Compaction => alternate::<compaction::Compaction>,
-        Load::FanOut => alternate::<fan_out::FanOut>,
-        Load::SlowDisk => alternate::<slow_disk::SlowDisk>,
-        Load::Leases => alternate::<leases::Leases>,
-        Load::Memory => return measure_memory(options, directory).await,
+    let run_workload = match workload {
+        Workload::Heartbeats => alternate::<heartbeats::Heartbeats>,
+        Workload::Lists => alternate::<lists::Lists>,
+        Workload::Progress => alternate::<progress::Progress>,
+        Workload::Mixture => alternate::<mixture::Mixture>,
+        Workload::Compaction => alternate::<compaction::Compaction>,
+        Workload::FanOut => alternate::<fan_out::FanOut>,
+        Workload::SlowDisk => alternate::<slow_disk::SlowDisk>,
+        Workload::Leases => alternate::<leases::Leases>,
+        Workload::Memory => return measure_memory(options, directory).await,
     };
-    of(options, directory, scale)
+    run_workload(options, directory, scale)
 }
 
 /// Rounds on both servers in turns. One stands still while the other is measured.
-fn alternate<B: Bench>(
+fn alternate<B: Benchmark>(
     options: &Options,
     directory: &Path,
     scale: Scale,
@@ -187,40 +191,43 @@ fn alternate<B: Bench>(
     let members = usize::try_from(options.members).expect("a few");
     for (name, binary) in [("quorate", &options.ours), ("etcd", &options.etcd)] {
         eprintln!("{}: loading data into {name}", B::NAME);
-        let mut server = Server::start(name, binary, directory, members, &B::run_by())?;
+        let mut server = Server::start(name, binary, directory, members, &B::wrapper())?;
         let bench = B::prepare(&server, scale).map_err(|error| server.fail(&error))?;
         server.pause(true)?;
         sides.push((server, bench));
     }
     // One list a figure, and the client's own share after them.
-    let mut rounds = [(); 2].map(|()| vec![Vec::new(); B::FIGURES.len() + 1]);
+    let mut rounds = [(); 2].map(|()| vec![Vec::new(); B::METRICS.len() + 1]);
     for round in 1..=scale.rounds {
-        for ((server, bench), of) in sides.iter_mut().zip(&mut rounds) {
+        for ((server, bench), samples) in sides.iter_mut().zip(&mut rounds) {
             server.pause(false)?;
-            let (began, cpu) = (Instant::now(), cpu_seconds(std::process::id()));
+            let (started, cpu) = (Instant::now(), cpu_seconds(std::process::id()));
             let figures = bench.round(server);
             let mut figures = figures.map_err(|error| server.fail(&error))?;
             let cpu = cpu_seconds(std::process::id()) - cpu;
             server.pause(true)?;
-            figures.push(cpu / began.elapsed().as_secs_f64());
-            let shown: Vec<_> = figures.iter().map(|figure| number(*figure)).collect();
+            figures.push(cpu / started.elapsed().as_secs_f64());
+            let formatted: Vec<_> = figures
+                .iter()
+                .map(|figure| format_number(*figure))
+                .collect();
             let (name, all) = (server.name, scale.rounds);
             eprintln!(
                 "{}: round {round} of {all}, {name}: {}",
                 B::NAME,
-                shown.join(", ")
+                formatted.join(", ")
             );
-            for (of, figure) in of.iter_mut().zip(figures) {
-                of.push(figure);
+            for (samples, figure) in samples.iter_mut().zip(figures) {
+                samples.push(figure);
             }
         }
     }
-    let client = Figure {
-        what: "client CPU",
+    let client = Metric {
+        label: "client CPU",
         unit: "cores",
         target: Target::None,
     };
-    let figures = B::FIGURES.iter().copied().chain([client]);
+    let figures = B::METRICS.iter().copied().chain([client]);
     let [ours, etcd] = rounds;
     let rows = figures.zip(ours.into_iter().zip(etcd));
     Ok(rows
@@ -231,11 +238,11 @@ fn alternate<B: Bench>(
 /// Sizes do not differ from round to round: there is one.
 async fn measure_memory(options: &Options, directory: &Path) -> Result<Vec<Row>, String> {
     let [ours, etcd] =
-        memory::a_byte(&options.ours, &options.etcd, options.pods, directory).await?;
-    let figure = |what, most| Figure {
-        what,
+        memory::cost_per_byte(&options.ours, &options.etcd, options.pods, directory).await?;
+    let figure = |label, limit| Metric {
+        label,
         unit: "bytes",
-        target: Target::AtMost(most),
+        target: Target::AtMost(limit),
     };
     let memory = figure("memory per stored byte", 0.5);
     let disk = figure("disk space per stored byte", 0.3);
@@ -246,13 +253,13 @@ async fn measure_memory(options: &Options, directory: &Path) -> Result<Vec<Row>,
 }
 
 /// The first 10 KB of a pod: as compressible, and each update changes something there.
-fn ten_kilobytes(pod: usize, version: u64) -> Vec<u8> {
+fn pod_10kb(pod: usize, version: u64) -> Vec<u8> {
     let mut value = OBJECTS.pod(pod as u64, version).1;
     value.truncate(10_000);
     value
 }
 
-fn store(output: &Path, rows: &[Row]) -> Result<(), String> {
+fn write_report(output: &Path, rows: &[Row]) -> Result<(), String> {
     let text = table(rows);
     println!("\n{text}");
     let fail = |error: std::io::Error| format!("{}: {error}", output.display());

@@ -5,11 +5,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use super::heartbeats::heartbeat;
-use super::report::{Figure, Target};
+use super::report::{Metric, Target};
 use super::server::Server;
 use super::watcher::Watcher;
 use super::writer::{Pace, Writer};
-use super::{Bench, NODE_LEASES, OBJECTS, Scale};
+use super::{Benchmark, NODE_LEASES, OBJECTS, Scale};
 use crate::quantile::quantile_ms;
 
 const NODES: u64 = 5_000;
@@ -18,23 +18,23 @@ const EVENTS_PER_SECOND: u32 = 5_000;
 const WATCHES: usize = 10;
 const INTERVAL: Duration = Duration::from_millis(100);
 /// After that a list gives up.
-const PATIENCE: Duration = Duration::from_secs(3);
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) struct Progress {
     nodes: Writer,
     time: Duration,
 }
 
-impl Bench for Progress {
+impl Benchmark for Progress {
     const NAME: &'static str = "progress";
-    const FIGURES: &'static [Figure] = &[
-        Figure {
-            what: "p99.9 time for a watch to reach the requested revision",
+    const METRICS: &'static [Metric] = &[
+        Metric {
+            label: "p99.9 time for a watch to reach the requested revision",
             unit: "ms",
             target: Target::AtMost(10.0),
         },
-        Figure {
-            what: "events delivered after a progress notification that covered them",
+        Metric {
+            label: "events delivered after a progress notification that covered them",
             unit: "events",
             target: Target::AtMost(0.0),
         },
@@ -46,46 +46,46 @@ impl Bench for Progress {
         nodes.create(&mut heartbeat)?;
         Ok(Self {
             nodes,
-            time: scale.time,
+            time: scale.round_duration,
         })
     }
 
     fn round(&mut self, server: &Server) -> Result<Vec<f64>, String> {
-        let is_over = AtomicBool::new(false);
+        let is_done = AtomicBool::new(false);
         std::thread::scope(|scope| {
             let caches = scope.spawn(|| {
-                let asked = ask_again_and_again(server, self.time);
-                is_over.store(true, Ordering::Relaxed);
-                asked
+                let result = poll_progress(server, self.time);
+                is_done.store(true, Ordering::Relaxed);
+                result
             });
             let written = self.nodes.write(
                 0..NODES as usize,
                 Pace::PerSecond(EVENTS_PER_SECOND),
                 &mut heartbeat,
-                &mut |_| !is_over.load(Ordering::Relaxed),
+                &mut |_| !is_done.load(Ordering::Relaxed),
             );
-            let (waits, too_early) = caches.join().expect("no panic")?;
+            let (latencies, late_events) = caches.join().expect("no panic")?;
             written?;
-            let p999 = quantile_ms(waits.into_iter(), 0.999);
-            Ok(vec![p999, too_early as f64])
+            let p999 = quantile_ms(latencies.into_iter(), 0.999);
+            Ok(vec![p999, late_events as f64])
         })
     }
 }
 
 /// How far a watch has come, and what it is to reach.
 #[derive(Default)]
-struct Reached {
+struct WatchProgress {
     progress: i64,
-    asked: VecDeque<(i64, Instant)>,
+    pending: VecDeque<(i64, Instant)>,
 }
 
-impl Reached {
+impl WatchProgress {
     /// Takes what was asked for up to this revision: how long each of it took.
     fn on_progress(&mut self, revision: i64, at: Instant) -> Vec<Duration> {
         self.progress = self.progress.max(revision);
-        let is_reached = |(asked, _): &&(i64, Instant)| *asked <= revision;
-        let count = self.asked.iter().take_while(is_reached).count();
-        let reached = self.asked.drain(..count);
+        let is_reached = |(target, _): &&(i64, Instant)| *target <= revision;
+        let count = self.pending.iter().take_while(is_reached).count();
+        let reached = self.pending.drain(..count);
         reached
             .map(|(_, since)| at.saturating_duration_since(since))
             .collect()
@@ -94,44 +94,44 @@ impl Reached {
 
 /// Asks all watches for the newest revision, and again until each has reached it. Gives all waits, and how many events came
 /// after progress that promised that they had come.
-fn ask_again_and_again(server: &Server, time: Duration) -> Result<(Vec<Duration>, usize), String> {
+fn poll_progress(server: &Server, time: Duration) -> Result<(Vec<Duration>, usize), String> {
     let quiet = (1..WATCHES).map(|number| format!("/registry/type-{number}/"));
     let prefixes: Vec<_> = std::iter::once(NODE_LEASES.to_owned())
         .chain(quiet)
         .collect();
     let mut watcher = Watcher::new(server, &prefixes, server.revision()?)?;
-    let mut watches: Vec<_> = prefixes.iter().map(|_| Reached::default()).collect();
-    let (mut waits, mut too_early) = (Vec::new(), 0);
-    let began = Instant::now();
+    let mut watches: Vec<_> = prefixes.iter().map(|_| WatchProgress::default()).collect();
+    let (mut latencies, mut late_events) = (Vec::new(), 0);
+    let started = Instant::now();
     // A watch tells nothing before the first revision that it was made for.
-    let mut next = began + INTERVAL;
+    let mut next = started + INTERVAL;
     loop {
-        let is_over = began.elapsed() >= time;
-        if is_over && watches.iter().all(|watch| watch.asked.is_empty()) {
-            return Ok((waits, too_early));
+        let is_done = started.elapsed() >= time;
+        if is_done && watches.iter().all(|watch| watch.pending.is_empty()) {
+            return Ok((latencies, late_events));
         }
-        if began.elapsed() > time + PATIENCE {
+        if started.elapsed() > time + PROGRESS_TIMEOUT {
             return Err(server.fail(&"timed out waiting for a watch progress notification"));
         }
         if Instant::now() >= next {
             next += INTERVAL;
-            if !is_over {
+            if !is_done {
                 let revision = server.revision()?;
                 let now = Instant::now();
                 for watch in &mut watches {
-                    watch.asked.push_back((revision, now));
+                    watch.pending.push_back((revision, now));
                 }
             }
-            watcher.ask_for_progress();
+            watcher.request_progress();
         }
-        for (number, response, at) in watcher.turn(Some(next))? {
+        for (number, response, at) in watcher.poll(Some(next))? {
             let watch = &mut watches[number];
             if response.events.is_empty() {
                 let revision = response.header.unwrap_or_default().revision;
-                waits.extend(watch.on_progress(revision, at));
+                latencies.extend(watch.on_progress(revision, at));
             }
             let revisions = response.events.into_iter().filter_map(|event| event.kv);
-            too_early += revisions
+            late_events += revisions
                 .filter(|kv| kv.mod_revision <= watch.progress)
                 .count();
         }
@@ -143,11 +143,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_wait_lasts_from_the_first_question_until_a_revision_that_is_new_enough() {
+    fn latency_runs_from_first_request_until_revision_is_reached() {
         let zero = Instant::now();
         let at = |ms| zero + Duration::from_millis(ms);
-        let mut watch = Reached::default();
-        watch.asked.extend([(10, at(0)), (20, at(100))]);
+        let mut watch = WatchProgress::default();
+        watch.pending.extend([(10, at(0)), (20, at(100))]);
         assert!(watch.on_progress(9, at(1)).is_empty());
         assert_eq!(watch.on_progress(15, at(101)), [Duration::from_millis(101)]);
         assert_eq!(watch.on_progress(20, at(102)), [Duration::from_millis(2)]);

@@ -4,8 +4,8 @@ use std::fmt::Write as _;
 
 /// What a bench shows, and what is expected of Quorate.
 #[derive(Clone, Copy)]
-pub(super) struct Figure {
-    pub(super) what: &'static str,
+pub(super) struct Metric {
+    pub(super) label: &'static str,
     pub(super) unit: &'static str,
     pub(super) target: Target,
 }
@@ -31,7 +31,7 @@ impl Target {
         }
     }
 
-    fn is_reached(self, ours: f64, etcd: f64) -> Option<bool> {
+    fn is_met(self, ours: f64, etcd: f64) -> Option<bool> {
         match self {
             Self::None => None,
             Self::AtMost(most) => Some(ours <= most),
@@ -60,7 +60,7 @@ impl Spread {
     }
 
     pub(crate) fn text(self) -> String {
-        let [median, least, most] = [self.median, self.least, self.most].map(number);
+        let [median, least, most] = [self.median, self.least, self.most].map(format_number);
         match least == most {
             true => median,
             false => format!("{median} ({least} to {most})"),
@@ -69,7 +69,7 @@ impl Spread {
 }
 
 /// Three digits that count.
-pub(super) fn number(value: f64) -> String {
+pub(super) fn format_number(value: f64) -> String {
     match value.abs() {
         100.0.. => format!("{value:.0}"),
         10.0.. => format!("{value:.1}"),
@@ -91,16 +91,16 @@ pub(super) struct Row {
 }
 
 impl Row {
-    pub(super) fn new(bench: &'static str, figure: Figure, rounds: [Vec<f64>; 2]) -> Self {
+    pub(super) fn new(bench: &'static str, metric: Metric, rounds: [Vec<f64>; 2]) -> Self {
         let [quorate, etcd] = rounds.map(Spread::of);
         Self {
             bench,
-            what: figure.what,
-            unit: figure.unit,
+            what: metric.label,
+            unit: metric.unit,
             quorate,
             etcd,
-            target: figure.target.text(),
-            is_reached: figure.target.is_reached(quorate.median, etcd.median),
+            target: metric.target.text(),
+            is_reached: metric.target.is_met(quorate.median, etcd.median),
         }
     }
 }
@@ -136,24 +136,24 @@ mod tests {
 
     #[test]
     fn json_keeps_the_released_row_names() {
-        let figure = Figure {
-            what: "p99 write latency",
+        let metric = Metric {
+            label: "p99 write latency",
             unit: "ms",
             target: Target::None,
         };
-        let row = Row::new("mixture", figure, [vec![1.0], vec![2.0]]);
+        let row = Row::new("mixture", metric, [vec![1.0], vec![2.0]]);
         assert_eq!(serde_json::to_value(row).unwrap()["what"], "p99 of writes");
     }
 
     #[test]
-    fn medians_are_held_against_targets_and_spreads_are_shown() {
+    fn row_checks_median_against_target_and_shows_range() {
         let row = |target| {
-            let figure = Figure {
-                what: "p99 of writes",
+            let metric = Metric {
+                label: "p99 of writes",
                 unit: "ms",
                 target,
             };
-            Row::new("heartbeats", figure, [vec![9.0, 1.0, 2.0], vec![10.0; 3]])
+            Row::new("heartbeats", metric, [vec![9.0, 1.0, 2.0], vec![10.0; 3]])
         };
         assert_eq!(row(Target::AtMost(2.0)).is_reached, Some(true));
         assert_eq!(row(Target::AtMost(1.9)).is_reached, Some(false));

@@ -32,7 +32,7 @@ pub(super) fn get(key: &Bytes, revision: i64) -> pb::RangeRequest {
 pub(super) fn list(prefix: &str, from: Bytes, limit: i64, revision: i64) -> pb::RangeRequest {
     pb::RangeRequest {
         key: from,
-        range_end: end_of(prefix),
+        range_end: prefix_end(prefix),
         limit,
         revision,
         ..Default::default()
@@ -40,7 +40,7 @@ pub(super) fn list(prefix: &str, from: Bytes, limit: i64, revision: i64) -> pb::
 }
 
 /// Where the page after a key begins.
-pub(super) fn after(key: &[u8]) -> Bytes {
+pub(super) fn next_key(key: &[u8]) -> Bytes {
     [key, b"\0"].concat().into()
 }
 
@@ -74,7 +74,7 @@ pub(super) fn delete(key: &Bytes, revision: i64) -> pb::TxnRequest {
     if_unchanged(key, revision, delete, true)
 }
 
-fn if_unchanged(key: &Bytes, revision: i64, then: Request, reads_else: bool) -> pb::TxnRequest {
+fn if_unchanged(key: &Bytes, revision: i64, then: Request, get_on_failure: bool) -> pb::TxnRequest {
     let operation = |request| pb::RequestOp {
         request: Some(request),
     };
@@ -91,7 +91,10 @@ fn if_unchanged(key: &Bytes, revision: i64, then: Request, reads_else: bool) -> 
             ..Default::default()
         }],
         success: vec![operation(then)],
-        failure: reads_else.then(|| operation(read)).into_iter().collect(),
+        failure: get_on_failure
+            .then(|| operation(read))
+            .into_iter()
+            .collect(),
     }
 }
 
@@ -99,7 +102,7 @@ fn if_unchanged(key: &Bytes, revision: i64, then: Request, reads_else: bool) -> 
 pub(super) fn watch(prefix: &str, revision: i64) -> pb::WatchRequest {
     let create = pb::WatchCreateRequest {
         key: Bytes::copy_from_slice(prefix.as_bytes()),
-        range_end: end_of(prefix),
+        range_end: prefix_end(prefix),
         start_revision: revision + 1,
         progress_notify: true,
         prev_kv: true,
@@ -120,7 +123,7 @@ pub(super) fn progress() -> pb::WatchRequest {
 }
 
 /// The end of a prefix, whose last byte is below 255.
-fn end_of(prefix: &str) -> Bytes {
+fn prefix_end(prefix: &str) -> Bytes {
     let mut end = prefix.as_bytes().to_vec();
     *end.last_mut().expect("a prefix has letters") += 1;
     end.into()
@@ -134,7 +137,7 @@ mod tests {
 
     /// What etcd's client library 3.7.4 sent when it was called as kube-apiserver 1.37 calls it.
     #[test]
-    fn requests_have_the_bytes_of_those_of_kube_apiserver() {
+    fn requests_match_kube_apiserver_byte_for_byte() {
         let hex = |bytes: Vec<u8>| {
             let digits = bytes.iter().map(|byte| format!("{byte:02x}"));
             digits.collect::<String>()
@@ -145,7 +148,7 @@ mod tests {
         assert_eq!(ranges(get(&key, 7)), "0a062f722f702f6118012007");
         let first = list(prefix, prefix.into(), 500, 0);
         assert_eq!(ranges(first), "0a052f722f702f12052f722f703018f403");
-        let next = list(prefix, after(&key), 500, 7);
+        let next = list(prefix, next_key(&key), 500, 7);
         assert_eq!(ranges(next), "0a072f722f702f610012052f722f703018f4032007");
         let stream = list(prefix, prefix.into(), 0, 0);
         assert_eq!(ranges(stream), "0a052f722f702f12052f722f7030");

@@ -11,10 +11,10 @@ use quorate_proto::etcdserverpb as pb;
 use super::requests;
 use crate::cluster::Cluster;
 use crate::compare::process;
-use crate::http2::{Connection, What};
+use crate::http2::{Connection, EventKind};
 
 /// How long a server may take until it answers.
-const PATIENCE: Duration = Duration::from_secs(60);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// One of the two that are compared.
 pub(super) struct Server {
@@ -31,14 +31,14 @@ impl Server {
         binary: &Path,
         directory: &Path,
         members: usize,
-        before: &[String],
+        wrapper: &[String],
     ) -> Result<Self, String> {
         let directory = directory.join(name);
         std::fs::create_dir_all(&directory)
             .map_err(|error| format!("{}: {error}", directory.display()))?;
         let flags = ["--quota-backend-bytes=8589934592", "--log-level=error"].map(String::from);
         let mut cluster = Cluster::new(binary, &directory, members, &flags)?;
-        cluster.run_by(before);
+        cluster.set_wrapper(wrapper);
         for number in 0..members {
             cluster.start(number)?;
         }
@@ -48,18 +48,21 @@ impl Server {
             address: url.trim_start_matches("http://").to_owned(),
             cluster,
         };
-        server.wait_until_it_serves()?;
+        server.wait_until_ready()?;
         Ok(server)
     }
 
-    fn wait_until_it_serves(&mut self) -> Result<(), String> {
-        let began = Instant::now();
+    fn wait_until_ready(&mut self) -> Result<(), String> {
+        let started = Instant::now();
         while let Err(error) = self.revision() {
-            if let Some((_, log)) = self.cluster.died() {
+            if let Some((_, log)) = self.cluster.exited_member() {
                 return Err(self.fail(&format!("the server exited:\n{log}")));
             }
-            if began.elapsed() > PATIENCE {
-                return Err(format!("{error} (gave up after {} s)", PATIENCE.as_secs()));
+            if started.elapsed() > STARTUP_TIMEOUT {
+                return Err(format!(
+                    "{error} (gave up after {} s)",
+                    STARTUP_TIMEOUT.as_secs()
+                ));
             }
             std::thread::sleep(Duration::from_millis(20));
         }
@@ -73,7 +76,7 @@ impl Server {
         }
         match pause {
             true => Ok(()),
-            false => self.wait_until_it_serves(),
+            false => self.wait_until_ready(),
         }
     }
 
@@ -89,8 +92,8 @@ impl Server {
     pub(super) fn revision(&self) -> Result<i64, String> {
         let get = requests::get(&Bytes::from_static(b"/registry/"), 0);
         let mut connection = self.connect()?;
-        let answer: pb::RangeResponse = ask(&mut connection, requests::RANGE, &get)?;
-        Ok(answer.header.unwrap_or_default().revision)
+        let response: pb::RangeResponse = unary(&mut connection, requests::RANGE, &get)?;
+        Ok(response.header.unwrap_or_default().revision)
     }
 
     /// Of all members.
@@ -100,22 +103,23 @@ impl Server {
 
     /// Resident memory of the first member.
     pub(super) fn resident_bytes(&self) -> u64 {
-        self.first().map_or(0, |id| process::resident_bytes(id).0)
+        self.first_process()
+            .map_or(0, |id| process::resident_bytes(id).0)
     }
 
     /// From now on only memory counts that is held from now on.
-    pub(super) fn forget_peak(&self) {
-        if let Some(process) = self.first() {
-            process::forget_peak(process);
+    pub(super) fn reset_peak(&self) {
+        if let Some(process) = self.first_process() {
+            process::reset_peak(process);
         }
     }
 
     /// The most that the first member has held since then.
     pub(super) fn peak_bytes(&self) -> u64 {
-        self.first().map_or(0, process::peak_bytes)
+        self.first_process().map_or(0, process::peak_bytes)
     }
 
-    fn first(&self) -> Option<u32> {
+    fn first_process(&self) -> Option<u32> {
         self.cluster.process_id(0)
     }
 
@@ -125,23 +129,23 @@ impl Server {
 }
 
 /// One call, and nothing beside it on this connection.
-pub(super) fn ask<Answer: Message + Default>(
+pub(super) fn unary<Response: Message + Default>(
     connection: &mut Connection,
     path: &str,
     request: &impl Message,
-) -> Result<Answer, String> {
+) -> Result<Response, String> {
     let method = connection.method(path, &[]);
     let stream = connection.call(&method, |out| encode(request, out));
     let mut events = Vec::new();
-    let mut answer = None;
+    let mut response = None;
     loop {
-        let turned = connection.turn(None, &mut events);
-        turned.map_err(|error| format!("{path}: {error}"))?;
+        let polled = connection.exchange(None, &mut events);
+        polled.map_err(|error| format!("{path}: {error}"))?;
         for event in events.drain(..).filter(|event| event.stream == stream) {
-            match event.what {
-                What::Message(message) => answer = Some(decode(message)?),
-                What::End => {
-                    return answer.ok_or_else(|| format!("{path}: the request was rejected"));
+            match event.kind {
+                EventKind::Message(message) => response = Some(decode(message)?),
+                EventKind::End => {
+                    return response.ok_or_else(|| format!("{path}: the request was rejected"));
                 }
             }
         }
@@ -152,6 +156,6 @@ pub(super) fn encode(request: &impl Message, out: &mut Vec<u8>) {
     request.encode(out).expect("a buffer grows");
 }
 
-pub(super) fn decode<Answer: Message + Default>(message: Bytes) -> Result<Answer, String> {
-    Answer::decode(message).map_err(|error| error.to_string())
+pub(super) fn decode<Response: Message + Default>(message: Bytes) -> Result<Response, String> {
+    Response::decode(message).map_err(|error| error.to_string())
 }

@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use super::heartbeats::heartbeat;
-use super::report::{Figure, Target};
+use super::report::{Metric, Target};
 use super::requests;
 use super::server::{Server, encode};
 use super::writer::{Pace, Writer};
-use super::{Bench, OBJECTS, Scale};
-use crate::http2::What;
+use super::{Benchmark, OBJECTS, Scale};
+use crate::http2::EventKind;
 use crate::quantile::quantile_ms;
 
 const NODES: u64 = 5_000;
@@ -23,27 +23,27 @@ pub(super) struct SlowDisk {
     time: Duration,
 }
 
-impl Bench for SlowDisk {
+impl Benchmark for SlowDisk {
     const NAME: &'static str = "slow-disk";
-    const FIGURES: &'static [Figure] = &[
-        Figure {
-            what: "p99 linearizable get latency with 40 writers and a 20 ms fsync delay",
+    const METRICS: &'static [Metric] = &[
+        Metric {
+            label: "p99 linearizable get latency with 40 writers and a 20 ms fsync delay",
             unit: "ms",
             target: Target::AtMost(5.0),
         },
-        Figure {
-            what: "write throughput",
+        Metric {
+            label: "write throughput",
             unit: "1/s",
             target: Target::None,
         },
     ];
 
-    fn run_by() -> Vec<String> {
+    fn wrapper() -> Vec<String> {
         // As a process beside the server's (-D), so that this one keeps its number. Only what is traced is stopped for, but
         // in a thread not before its first traced call: each begins with `sigaltstack`, in Rust as in Go.
-        let words = "strace -D -f --seccomp-bpf -qqq -o /dev/null -e signal=none \
+        let command = "strace -D -f --seccomp-bpf -qqq -o /dev/null -e signal=none \
                      -e trace=fdatasync,fsync,sigaltstack -e inject=fdatasync,fsync:delay_enter=20000";
-        words.split_whitespace().map(String::from).collect()
+        command.split_whitespace().map(String::from).collect()
     }
 
     fn prepare(server: &Server, scale: Scale) -> Result<Self, String> {
@@ -52,26 +52,26 @@ impl Bench for SlowDisk {
         nodes.create(&mut heartbeat)?;
         Ok(Self {
             nodes,
-            time: scale.time,
+            time: scale.round_duration,
         })
     }
 
     fn round(&mut self, server: &Server) -> Result<Vec<f64>, String> {
-        let is_over = AtomicBool::new(false);
+        let is_done = AtomicBool::new(false);
         std::thread::scope(|scope| {
             let reading = scope.spawn(|| {
                 let reads = read(server, self.time);
-                is_over.store(true, Ordering::Relaxed);
+                is_done.store(true, Ordering::Relaxed);
                 reads
             });
-            let began = Instant::now();
+            let started = Instant::now();
             let writes = self.nodes.write(
                 0..NODES as usize,
                 Pace::InFlight(WRITERS),
                 &mut heartbeat,
-                &mut |_| !is_over.load(Ordering::Relaxed),
+                &mut |_| !is_done.load(Ordering::Relaxed),
             )?;
-            let rate = writes.len() as f64 / began.elapsed().as_secs_f64();
+            let rate = writes.len() as f64 / started.elapsed().as_secs_f64();
             let reads = reading.join().expect("no panic")?;
             Ok(vec![quantile_ms(reads.into_iter(), 0.99), rate])
         })
@@ -83,28 +83,28 @@ fn read(server: &Server, time: Duration) -> Result<Vec<Duration>, String> {
     let mut connection = server.connect()?;
     let method = connection.method(requests::RANGE, &[]);
     let mut open = std::collections::HashMap::new();
-    let (mut took, mut events) = (Vec::new(), Vec::new());
-    let began = Instant::now();
+    let (mut latencies, mut events) = (Vec::new(), Vec::new());
+    let started = Instant::now();
     let mut sent = 0u32;
     loop {
-        let due = began + Duration::from_secs(1) * sent / READS_PER_SECOND;
-        let is_over = due >= began + time;
-        if is_over && open.is_empty() {
-            return Ok(took);
+        let due = started + Duration::from_secs(1) * sent / READS_PER_SECOND;
+        let is_done = due >= started + time;
+        if is_done && open.is_empty() {
+            return Ok(latencies);
         }
-        if !is_over && due <= Instant::now() {
+        if !is_done && due <= Instant::now() {
             let key = Bytes::from(OBJECTS.heartbeat(u64::from(sent) % NODES, 0).0);
             let get = requests::get(&key, 0);
             open.insert(connection.call(&method, |out| encode(&get, out)), due);
             sent += 1;
             continue;
         }
-        let turned = connection.turn((!is_over).then_some(due), &mut events);
-        turned.map_err(|error| server.fail(&format!("read failed: {error}")))?;
+        let polled = connection.exchange((!is_done).then_some(due), &mut events);
+        polled.map_err(|error| server.fail(&format!("read failed: {error}")))?;
         for event in events.drain(..) {
-            match (event.what, open.remove(&event.stream)) {
-                (What::Message(_), Some(due)) => took.push(due.elapsed()),
-                (What::End, Some(_)) => return Err(server.fail(&"a read was rejected")),
+            match (event.kind, open.remove(&event.stream)) {
+                (EventKind::Message(_), Some(due)) => latencies.push(due.elapsed()),
+                (EventKind::End, Some(_)) => return Err(server.fail(&"a read was rejected")),
                 _ => {}
             }
         }

@@ -9,23 +9,23 @@ use quorate_proto::etcdserverpb as pb;
 use super::requests;
 use super::server::{Server, decode, encode};
 use super::writer::Write;
-use crate::http2::{Connection, Event, What};
+use crate::http2::{Connection, Event, EventKind};
 
 /// How long the last events may take.
-const PATIENCE: Duration = Duration::from_secs(30);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often a watcher without events looks whether it is over.
-const LOOK_INTERVAL: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// When an event came: its revision and the time.
 pub(super) type Arrival = (i64, Instant);
 
 /// How long watchers go on: until they have seen a revision, which is not known before the load has ended.
 #[derive(Default)]
-pub(super) struct Last(AtomicI64);
+pub(super) struct FinalRevision(AtomicI64);
 
-impl Last {
+impl FinalRevision {
     /// These were all writes. If they have failed, nothing is waited for.
-    pub(super) fn tell_of(&self, writes: &Result<Vec<Write>, String>) {
+    pub(super) fn set_from(&self, writes: &Result<Vec<Write>, String>) {
         let revisions = writes.iter().flatten().map(|write| write.revision);
         self.0
             .store(revisions.max().unwrap_or(i64::MIN), Ordering::Release);
@@ -36,7 +36,7 @@ impl Last {
         last != 0 && newest >= last
     }
 
-    fn is_told(&self) -> bool {
+    fn is_set(&self) -> bool {
         self.0.load(Ordering::Acquire) != 0
     }
 }
@@ -47,11 +47,11 @@ pub(super) struct Watcher {
     /// The number of each stream's watch.
     watches: HashMap<u32, usize>,
     /// What came before the last watch had begun.
-    early: Vec<Said>,
+    buffered: Vec<WatchUpdate>,
 }
 
 /// What a watch says: its number, the message, and when that came.
-pub(super) type Said = (usize, pb::WatchResponse, Instant);
+pub(super) type WatchUpdate = (usize, pb::WatchResponse, Instant);
 
 impl Watcher {
     /// Begins to watch prefixes after a revision.
@@ -60,7 +60,7 @@ impl Watcher {
         let method = connection.method(requests::WATCH, &[requests::REQUIRE_LEADER]);
         let mut watches = HashMap::new();
         for (number, prefix) in prefixes.iter().enumerate() {
-            let stream = connection.begin(&method);
+            let stream = connection.open_stream(&method);
             let request = requests::watch(prefix, revision);
             connection.send(stream, |out| encode(&request, out), false);
             watches.insert(stream, number);
@@ -68,49 +68,49 @@ impl Watcher {
         let mut watcher = Self {
             connection,
             watches,
-            early: Vec::new(),
+            buffered: Vec::new(),
         };
-        let (mut created, mut early) = (0, Vec::new());
+        let (mut created, mut buffered) = (0, Vec::new());
         while created < prefixes.len() {
-            for said in watcher.turn(None)? {
-                match said.1.created {
+            for update in watcher.poll(None)? {
+                match update.1.created {
                     true => created += 1,
-                    false => early.push(said),
+                    false => buffered.push(update),
                 }
             }
         }
-        watcher.early = early;
+        watcher.buffered = buffered;
         Ok(watcher)
     }
 
     /// What comes next, until then at most.
-    pub(super) fn turn(&mut self, until: Option<Instant>) -> Result<Vec<Said>, String> {
-        if !self.early.is_empty() {
-            return Ok(std::mem::take(&mut self.early));
+    pub(super) fn poll(&mut self, until: Option<Instant>) -> Result<Vec<WatchUpdate>, String> {
+        if !self.buffered.is_empty() {
+            return Ok(std::mem::take(&mut self.buffered));
         }
         let mut events: Vec<Event> = Vec::new();
-        let turned = self.connection.turn(until, &mut events);
-        turned.map_err(|error| format!("watch failed: {error}"))?;
+        let polled = self.connection.exchange(until, &mut events);
+        polled.map_err(|error| format!("watch failed: {error}"))?;
         let now = Instant::now();
-        let mut seen = Vec::new();
+        let mut updates = Vec::new();
         for event in events {
             let Some(number) = self.watches.get(&event.stream) else {
                 continue;
             };
-            let What::Message(message) = event.what else {
+            let EventKind::Message(message) = event.kind else {
                 return Err("a watch stream closed unexpectedly".into());
             };
             let response: pb::WatchResponse = decode(message)?;
             if response.canceled {
                 return Err(format!("a watch was canceled: {}", response.cancel_reason));
             }
-            seen.push((*number, response, now));
+            updates.push((*number, response, now));
         }
-        Ok(seen)
+        Ok(updates)
     }
 
     /// Asks each watch how far it has come.
-    pub(super) fn ask_for_progress(&mut self) {
+    pub(super) fn request_progress(&mut self) {
         for stream in self.watches.keys() {
             self.connection
                 .send(*stream, |out| encode(&requests::progress(), out), false);
@@ -118,17 +118,17 @@ impl Watcher {
     }
 
     /// Notes all events of the first watch until the last one has come. The others see nothing.
-    pub(super) fn follow(mut self, last: &Last) -> Result<Vec<Arrival>, String> {
+    pub(super) fn collect_arrivals(mut self, last: &FinalRevision) -> Result<Vec<Arrival>, String> {
         let mut arrivals = Vec::new();
         let mut newest = 0;
-        let mut told_at = None;
+        let mut set_at = None;
         while !last.is_reached(newest) {
-            if last.is_told() && told_at.get_or_insert_with(Instant::now).elapsed() > PATIENCE {
+            if last.is_set() && set_at.get_or_insert_with(Instant::now).elapsed() > DRAIN_TIMEOUT {
                 return Err(format!(
                     "timed out waiting for a watch event after revision {newest}"
                 ));
             }
-            for (number, response, at) in self.turn(Some(Instant::now() + LOOK_INTERVAL))? {
+            for (number, response, at) in self.poll(Some(Instant::now() + POLL_INTERVAL))? {
                 for event in response.events {
                     newest = event.kv.unwrap_or_default().mod_revision;
                     if number != 0 {

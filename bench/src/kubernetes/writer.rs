@@ -9,7 +9,7 @@ use quorate_proto::etcdserverpb as pb;
 
 use super::requests;
 use super::server::{Server, decode, encode};
-use crate::http2::{Connection, Method, What};
+use crate::http2::{Connection, EventKind, Method};
 
 /// When writes leave.
 #[derive(Clone, Copy)]
@@ -25,13 +25,13 @@ pub(super) enum Pace {
 pub(super) struct Write {
     /// When it was to leave.
     pub(super) due: Instant,
-    pub(super) answered: Instant,
+    pub(super) acked: Instant,
     pub(super) revision: i64,
 }
 
 impl Write {
-    pub(super) fn took(&self) -> Duration {
-        self.answered.saturating_duration_since(self.due)
+    pub(super) fn latency(&self) -> Duration {
+        self.acked.saturating_duration_since(self.due)
     }
 }
 
@@ -40,7 +40,7 @@ struct Object {
     /// 0 until it is created.
     revision: i64,
     version: u64,
-    is_under_way: bool,
+    is_in_flight: bool,
 }
 
 /// The client.
@@ -59,7 +59,7 @@ impl Writer {
             key: key.into(),
             revision: 0,
             version: 0,
-            is_under_way: false,
+            is_in_flight: false,
         });
         Ok(Self {
             txn: connection.method(requests::TXN, &[]),
@@ -84,50 +84,50 @@ impl Writer {
     /// the last answers. `value` makes an object's next version.
     pub(super) fn write(
         &mut self,
-        which: Range<usize>,
+        indexes: Range<usize>,
         pace: Pace,
         value: &mut dyn FnMut(usize, u64) -> Vec<u8>,
-        goes_on: &mut dyn FnMut(usize) -> bool,
+        keep_going: &mut dyn FnMut(usize) -> bool,
     ) -> Result<Vec<Write>, String> {
-        let began = Instant::now();
+        let started = Instant::now();
         let mut open = HashMap::new();
         let mut events = Vec::new();
         let mut writes = Vec::new();
         let mut sent = 0;
         loop {
             let now = Instant::now();
-            let mut is_over = false;
+            let mut is_done = false;
             let due = loop {
                 let due = match pace {
-                    Pace::PerSecond(rate) => began + Duration::from_secs(sent as u64) / rate,
+                    Pace::PerSecond(rate) => started + Duration::from_secs(sent as u64) / rate,
                     Pace::InFlight(count) if open.len() < count => now,
                     Pace::InFlight(_) => break None,
                 };
-                is_over = !goes_on(sent);
-                if is_over {
+                is_done = !keep_going(sent);
+                if is_done {
                     break None;
                 }
                 if due > now {
                     break Some(due);
                 }
-                if !which.contains(&self.next) {
-                    self.next = which.start;
+                if !indexes.contains(&self.next) {
+                    self.next = indexes.start;
                 }
-                if self.objects[self.next].is_under_way {
+                if self.objects[self.next].is_in_flight {
                     break None;
                 }
                 open.insert(self.send(value), (self.next, due));
                 self.next += 1;
                 sent += 1;
             };
-            if is_over && open.is_empty() {
+            if is_done && open.is_empty() {
                 return Ok(writes);
             }
-            let turned = self.connection.turn(due, &mut events);
-            turned.map_err(|error| format!("write failed: {error}"))?;
-            let answered = Instant::now();
+            let polled = self.connection.exchange(due, &mut events);
+            polled.map_err(|error| format!("write failed: {error}"))?;
+            let acked = Instant::now();
             for event in events.drain(..) {
-                let What::Message(message) = event.what else {
+                let EventKind::Message(message) = event.kind else {
                     if open.contains_key(&event.stream) {
                         return Err("a write was rejected".into());
                     }
@@ -135,10 +135,10 @@ impl Writer {
                 };
                 let found = open.remove(&event.stream);
                 let (number, due) = found.ok_or("received a response that matches no request")?;
-                let revision = self.on_answer(number, message)?;
+                let revision = self.on_response(number, message)?;
                 writes.push(Write {
                     due,
-                    answered,
+                    acked,
                     revision,
                 });
             }
@@ -148,7 +148,7 @@ impl Writer {
     /// Sends the next object's next version.
     fn send(&mut self, value: &mut dyn FnMut(usize, u64) -> Vec<u8>) -> u32 {
         let object = &mut self.objects[self.next];
-        object.is_under_way = true;
+        object.is_in_flight = true;
         let value = value(self.next, object.version);
         let request = match object.revision {
             0 => requests::create(&object.key, value, 0),
@@ -157,16 +157,16 @@ impl Writer {
         self.connection.call(&self.txn, |out| encode(&request, out))
     }
 
-    fn on_answer(&mut self, number: usize, message: Bytes) -> Result<i64, String> {
-        let answer: pb::TxnResponse = decode(message)?;
+    fn on_response(&mut self, number: usize, message: Bytes) -> Result<i64, String> {
+        let response: pb::TxnResponse = decode(message)?;
         let object = &mut self.objects[number];
-        if !answer.succeeded {
+        if !response.succeeded {
             let key = String::from_utf8_lossy(&object.key);
             return Err(format!("another client modified {key}"));
         }
-        object.is_under_way = false;
+        object.is_in_flight = false;
         object.version += 1;
-        object.revision = answer.header.unwrap_or_default().revision;
+        object.revision = response.header.unwrap_or_default().revision;
         Ok(object.revision)
     }
 }

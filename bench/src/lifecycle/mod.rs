@@ -11,7 +11,7 @@ use std::rc::Rc;
 
 use clap::{Args, ValueEnum};
 
-use crate::fleet::trial::{Load, Row, Trial, table};
+use crate::fleet::step_runner::{LoadOptions, StepResult, StepRunner, table};
 use quorate_sim_real::network::{self, Network};
 use quorate_sim_real::server::Server;
 
@@ -29,10 +29,10 @@ pub(crate) struct Options {
     members: u8,
     /// Whether each member gets its own network namespace. Without namespaces, the partition steps
     /// are skipped.
-    #[arg(long, value_enum, default_value_t = Ground::Auto)]
-    network: Ground,
+    #[arg(long, value_enum, default_value_t = NetworkMode::Auto)]
+    network: NetworkMode,
     #[command(flatten)]
-    load: Load,
+    load: LoadOptions,
     /// Extra arguments for every member.
     #[arg(last = true)]
     extra: Vec<String>,
@@ -40,7 +40,7 @@ pub(crate) struct Options {
 
 /// Where members run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Ground {
+enum NetworkMode {
     /// Use network namespaces if permitted, and loopback otherwise.
     Auto,
     /// Use network namespaces, and fail if they are not permitted.
@@ -54,32 +54,32 @@ const QUOTA_BYTES: u64 = 160 << 20;
 
 /// Runs the steps; `true` if everything holds.
 pub(crate) async fn run(options: Options) -> Result<bool, String> {
-    let network = ground(options.network)?;
+    let network = set_up_network(options.network)?;
     let extra = &options.extra;
     let ours = server(&options.server, extra)?;
-    let Some(ours) = live(&options, &ours, network.clone()).await? else {
+    let Some(ours) = run_steps(&options, &ours, network.clone()).await? else {
         return Ok(false);
     };
-    let Some(beside) = &options.beside else {
+    let Some(baseline) = &options.beside else {
         return Ok(true);
     };
-    let theirs = server(beside, extra)?;
-    let Some(theirs) = live(&options, &theirs, network).await? else {
+    let theirs = server(baseline, extra)?;
+    let Some(theirs) = run_steps(&options, &theirs, network).await? else {
         return Ok(false);
     };
-    let names = [&options.server, beside].map(|path| file_name(path));
+    let names = [&options.server, baseline].map(|path| file_name(path));
     print!("{}", table(&ours, &theirs, [&names[0], &names[1]]));
     Ok(true)
 }
 
 /// Where the members are to run; says so if it is not where they would best.
-fn ground(wanted: Ground) -> Result<Option<Rc<Network>>, String> {
-    if wanted == Ground::Loopback {
+fn set_up_network(mode: NetworkMode) -> Result<Option<Rc<Network>>, String> {
+    if mode == NetworkMode::Loopback {
         return Ok(None);
     }
     match network::enter() {
         Ok(()) => Ok(Some(Rc::new(Network::new()?))),
-        Err(error) if wanted == Ground::Namespaces => Err(format!(
+        Err(error) if mode == NetworkMode::Namespaces => Err(format!(
             "cannot create network namespaces (use --network loopback to run without them): {error}"
         )),
         Err(error) => {
@@ -108,28 +108,28 @@ fn file_name(path: &Path) -> String {
 }
 
 /// One cluster's life; `None` if something was violated.
-async fn live(
+async fn run_steps(
     options: &Options,
     server: &Server,
     network: Option<Rc<Network>>,
-) -> Result<Option<Vec<Row>>, String> {
+) -> Result<Option<Vec<StepResult>>, String> {
     let has_network = network.is_some();
-    let mut trial = Trial::begin(&options.load, server, 1, network).await?;
-    steps::grow(&mut trial, server, options.members).await?;
-    steps::replace_all(&mut trial, server).await?;
-    steps::lose_a_disk(&mut trial, server).await?;
-    steps::restart_all(&mut trial).await?;
-    steps::miss_the_log(&mut trial, steps::Absence::Stopped).await?;
+    let mut runner = StepRunner::start(&options.load, server, 1, network).await?;
+    steps::grow(&mut runner, server, options.members).await?;
+    steps::replace_all(&mut runner, server).await?;
+    steps::lose_leader_disk(&mut runner, server).await?;
+    steps::restart_all(&mut runner).await?;
+    steps::force_snapshot_catch_up(&mut runner, steps::Outage::Stopped).await?;
     if has_network {
-        steps::cut(&mut trial).await?;
+        steps::partition(&mut runner).await?;
         // Not right after the other absence: a leader keeps its log for a while after it has sent a snapshot. The
         // cuts have given the leadership to others.
-        steps::miss_the_log(&mut trial, steps::Absence::CutOff).await?;
+        steps::force_snapshot_catch_up(&mut runner, steps::Outage::Isolated).await?;
     } else {
         println!("  skipped the partition steps: they need one network namespace per member");
     }
-    steps::reach_the_quota(&mut trial).await?;
-    steps::shrink(&mut trial).await?;
-    let rows = trial.rows.clone();
-    Ok(trial.finish().await?.then_some(rows))
+    steps::exhaust_quota(&mut runner).await?;
+    steps::shrink(&mut runner).await?;
+    let rows = runner.rows.clone();
+    Ok(runner.finish().await?.then_some(rows))
 }

@@ -6,24 +6,24 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 /// The blocks of all files below a directory.
-pub(super) fn of_files(directory: &Path) -> u64 {
+pub(super) fn directory_bytes(directory: &Path) -> u64 {
     let Ok(entries) = std::fs::read_dir(directory) else {
         return 0; // It was removed just now.
     };
-    let of = |entry: DirEntry| match entry.metadata() {
-        Ok(metadata) if metadata.is_dir() => of_files(&entry.path()),
+    let entry_bytes = |entry: DirEntry| match entry.metadata() {
+        Ok(metadata) if metadata.is_dir() => directory_bytes(&entry.path()),
         Ok(metadata) => metadata.blocks() * 512,
         Err(_) => 0,
     };
-    entries.flatten().map(of).sum()
+    entries.flatten().map(entry_bytes).sum()
 }
 
 /// All that is used of its file system, once everything is written.
-pub(super) fn of_file_system(directory: &Path) -> Result<u64, String> {
+pub(super) fn file_system_bytes(directory: &Path) -> Result<u64, String> {
     let used = File::open(directory).and_then(|directory| {
         rustix::fs::syncfs(&directory)?;
-        let system = rustix::fs::fstatvfs(&directory)?;
-        Ok((system.f_blocks - system.f_bfree) * system.f_frsize)
+        let stats = rustix::fs::fstatvfs(&directory)?;
+        Ok((stats.f_blocks - stats.f_bfree) * stats.f_frsize)
     });
     used.map_err(|error| format!("{}: {error}", directory.display()))
 }
@@ -46,9 +46,9 @@ pub(super) fn cache(file: &mut File) -> io::Result<()> {
 }
 
 /// Does that to all files below a directory.
-pub(super) fn for_each(path: &Path, work: fn(&mut File) -> io::Result<()>) -> io::Result<()> {
+pub(super) fn for_each_file(path: &Path, work: fn(&mut File) -> io::Result<()>) -> io::Result<()> {
     if !path.is_dir() {
         return work(&mut File::open(path)?);
     }
-    std::fs::read_dir(path)?.try_for_each(|entry| for_each(&entry?.path(), work))
+    std::fs::read_dir(path)?.try_for_each(|entry| for_each_file(&entry?.path(), work))
 }

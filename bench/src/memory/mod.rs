@@ -28,7 +28,7 @@ use tonic::transport::Channel;
 use crate::cluster::Cluster;
 use crate::compare::process::resident_bytes;
 use objects::{Objects, PODS_PER_NODE};
-use peak::Peak;
+use peak::PeakSampler;
 
 /// What to measure.
 #[derive(Args)]
@@ -71,9 +71,9 @@ const WRITERS: u64 = 32;
 /// Reads of each kind at each size.
 const READS: u64 = 2_000;
 /// A server is at rest when its memory has not changed for so long.
-const REST: Duration = Duration::from_secs(5);
+const SETTLE_TIME: Duration = Duration::from_secs(5);
 /// How long it may take to start, or to come to rest.
-const PATIENCE: Duration = Duration::from_secs(1200);
+const TIMEOUT: Duration = Duration::from_secs(1200);
 
 /// A server at one size.
 #[derive(Clone, Copy, Debug, serde::Serialize)]
@@ -109,17 +109,17 @@ struct Point {
 }
 
 /// Key and value of a pod, by its number and version.
-type Pods = fn(Objects, u64, u64) -> (String, Vec<u8>);
+type PodFn = fn(Objects, u64, u64) -> (String, Vec<u8>);
 
-struct Subject {
+struct ServerUnderTest {
     name: &'static str,
     cluster: Cluster,
     directory: PathBuf,
     /// What it takes of the disk, by its directory.
     disk_bytes: fn(&Path) -> Result<u64, String>,
     client: KvClient<Channel>,
-    peak: Peak,
-    pod: Pods,
+    peak: PeakSampler,
+    pod: PodFn,
     /// The revision of each version of each pod.
     revisions: Vec<Vec<i64>>,
 }
@@ -130,24 +130,24 @@ pub(crate) async fn run(options: &Options) -> Result<bool, String> {
     let directory = options.directory.clone().unwrap_or(temporary);
     let outcome = measure(options, &directory, true).await;
     let _ = std::fs::remove_dir_all(&directory);
-    plot::store(&options.output, &outcome?)?;
+    plot::write_report(&options.output, &outcome?)?;
     Ok(true)
 }
 
 /// What each byte stored takes.
-pub(crate) struct AByte {
+pub(crate) struct CostPerByte {
     /// Resident, with the pages of files that the process has mapped.
     pub(crate) memory: f64,
     pub(crate) disk: f64,
 }
 
 /// What so many pods take in both servers, each updated five times.
-pub(crate) async fn a_byte(
+pub(crate) async fn cost_per_byte(
     ours: &Path,
     etcd: &Path,
     pods: u64,
     directory: &Path,
-) -> Result<[AByte; 2], String> {
+) -> Result<[CostPerByte; 2], String> {
     let options = Options {
         ours: ours.to_path_buf(),
         etcd: Some(etcd.to_path_buf()),
@@ -163,7 +163,7 @@ pub(crate) async fn a_byte(
     let points = measure(&options, directory, false).await?;
     let point = points.last().ok_or("nothing was measured")?;
     let etcd = point.etcd.ok_or("etcd was not measured")?;
-    Ok([point.ours, etcd].map(|figures| AByte {
+    Ok([point.ours, etcd].map(|figures| CostPerByte {
         memory: figures.resident_bytes as f64 / point.stored_bytes as f64,
         disk: figures.disk_bytes as f64 / point.stored_bytes as f64,
     }))
@@ -174,16 +174,16 @@ async fn measure(
     directory: &Path,
     restarts: bool,
 ) -> Result<Vec<Point>, String> {
-    let pod: Pods = match options.encrypted {
+    let pod: PodFn = match options.encrypted {
         true => Objects::encrypted_pod,
         false => Objects::pod,
     };
-    let mut subjects = vec![start("quorate", &options.ours, directory, pod).await?];
+    let mut servers = vec![start("quorate", &options.ours, directory, pod).await?];
     if options.whole_file_system {
-        subjects[0].disk_bytes = disk::of_file_system;
+        servers[0].disk_bytes = disk::file_system_bytes;
     }
     if let Some(etcd) = &options.etcd {
-        subjects.push(start("etcd", etcd, directory, pod).await?);
+        servers.push(start("etcd", etcd, directory, pod).await?);
     }
     let objects = Objects { seed: options.seed };
     let mut stored_bytes = 0;
@@ -192,17 +192,18 @@ async fn measure(
     for number in 1..=options.points {
         let end = options.pods * number / options.points;
         let mut written = 0;
-        for subject in &mut subjects {
-            written = subject.write(objects, first..end, options.updates).await?;
+        for server in &mut servers {
+            written = server.write(objects, first..end, options.updates).await?;
         }
         first = end;
         stored_bytes += written;
-        let at_rest = async |subject: &mut Subject| subject.figures(objects).await;
-        points.push(point(stored_bytes, &mut subjects, at_rest).await?);
+        let when_idle = async |server: &mut ServerUnderTest| server.figures(objects).await;
+        points.push(point(stored_bytes, &mut servers, when_idle).await?);
     }
     if restarts {
-        let restarted = async |subject: &mut Subject| subject.figures_after_restart(objects).await;
-        points.push(point(stored_bytes, &mut subjects, restarted).await?);
+        let restarted =
+            async |server: &mut ServerUnderTest| server.figures_after_restart(objects).await;
+        points.push(point(stored_bytes, &mut servers, restarted).await?);
     }
     Ok(points)
 }
@@ -210,14 +211,14 @@ async fn measure(
 /// Measures each server in turn; ours is the first.
 async fn point(
     stored_bytes: u64,
-    subjects: &mut [Subject],
-    measure: impl AsyncFn(&mut Subject) -> Result<Figures, String>,
+    servers: &mut [ServerUnderTest],
+    measure: impl AsyncFn(&mut ServerUnderTest) -> Result<Figures, String>,
 ) -> Result<Point, String> {
     let mut all = Vec::new();
-    for subject in subjects {
-        let figures = measure(subject).await?;
+    for server in servers {
+        let figures = measure(server).await?;
         let gigabytes = stored_bytes as f64 / 1e9;
-        eprintln!("{gigabytes:.2} GB, {}: {figures:?}", subject.name);
+        eprintln!("{gigabytes:.2} GB, {}: {figures:?}", server.name);
         all.push(figures);
     }
     Ok(Point {
@@ -231,19 +232,19 @@ async fn start(
     name: &'static str,
     binary: &Path,
     directory: &Path,
-    pod: Pods,
-) -> Result<Subject, String> {
+    pod: PodFn,
+) -> Result<ServerUnderTest, String> {
     let directory = directory.join(name);
     std::fs::create_dir_all(&directory)
         .map_err(|error| format!("{}: {error}", directory.display()))?;
     let flags = ["--quota-backend-bytes=68719476736", "--log-level=error"].map(String::from);
     let mut cluster = Cluster::new(binary, &directory, 1, &flags)?;
-    let (client, peak) = serve(name, &mut cluster).await?;
-    Ok(Subject {
+    let (client, peak) = start_and_wait(name, &mut cluster).await?;
+    Ok(ServerUnderTest {
         name,
         cluster,
         directory,
-        disk_bytes: |directory| Ok(disk::of_files(directory)),
+        disk_bytes: |directory| Ok(disk::directory_bytes(directory)),
         client,
         peak,
         pod,
@@ -252,21 +253,24 @@ async fn start(
 }
 
 /// Starts the process, and waits for its first read.
-async fn serve(name: &str, cluster: &mut Cluster) -> Result<(KvClient<Channel>, Peak), String> {
+async fn start_and_wait(
+    name: &str,
+    cluster: &mut Cluster,
+) -> Result<(KvClient<Channel>, PeakSampler), String> {
     cluster.start(0)?;
-    let peak = Peak::of(cluster.process_id(0).expect("just started"));
+    let peak = PeakSampler::start(cluster.process_id(0).expect("just started"));
     let url = cluster.client_urls()[0].clone();
-    let began = Instant::now();
+    let started = Instant::now();
     loop {
         if let Ok(client) = KvClient::connect(url.clone()).await
             && { client.clone() }.range(get("/", 0)).await.is_ok()
         {
             return Ok((client, peak));
         }
-        if let Some((_, why)) = cluster.died() {
-            return Err(format!("{name} exited: {why}"));
+        if let Some((_, log)) = cluster.exited_member() {
+            return Err(format!("{name} exited: {log}"));
         }
-        if began.elapsed() > PATIENCE {
+        if started.elapsed() > TIMEOUT {
             return Err(format!("{name} is not responding at {url}"));
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -296,7 +300,7 @@ async fn put(
     Ok((header.unwrap_or_default().revision, bytes))
 }
 
-impl Subject {
+impl ServerUnderTest {
     fn fail(&self, error: &dyn std::fmt::Display) -> String {
         format!("{}: {error}", self.name)
     }
@@ -359,23 +363,23 @@ impl Subject {
     /// Kills it and does something to its files; returns the milliseconds from its start to its first read.
     async fn restart(&mut self, prepare: fn(&mut File) -> io::Result<()>) -> Result<u64, String> {
         self.cluster.kill(0);
-        disk::for_each(&self.directory, prepare).map_err(|error| self.fail(&error))?;
-        let began = Instant::now();
-        (self.client, self.peak) = serve(self.name, &mut self.cluster).await?;
-        Ok(began.elapsed().as_millis() as u64)
+        disk::for_each_file(&self.directory, prepare).map_err(|error| self.fail(&error))?;
+        let started = Instant::now();
+        (self.client, self.peak) = start_and_wait(self.name, &mut self.cluster).await?;
+        Ok(started.elapsed().as_millis() as u64)
     }
 
     /// What it costs at rest.
     async fn figures(&mut self, objects: Objects) -> Result<Figures, String> {
         let process = self.cluster.process_id(0);
         let process = process.ok_or_else(|| self.fail(&"the server exited"))?;
-        let began = Instant::now();
+        let started = Instant::now();
         let (mut last, mut since) = (0, Instant::now());
-        while since.elapsed() < REST && began.elapsed() < PATIENCE {
-            let (_, own) = resident_bytes(process);
+        while since.elapsed() < SETTLE_TIME && started.elapsed() < TIMEOUT {
+            let (_, anonymous) = resident_bytes(process);
             // After writes it falls; after a start it rises, while values come out of the files.
-            if own.abs_diff(last) > last / 200 {
-                (last, since) = (own, Instant::now());
+            if anonymous.abs_diff(last) > last / 200 {
+                (last, since) = (anonymous, Instant::now());
             }
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
@@ -398,7 +402,8 @@ impl Subject {
     /// Gets of pods from anywhere, one after the other: as they are now, or as they were created.
     async fn read(&mut self, objects: Objects, is_old: bool) -> Result<Delay, String> {
         let mut random = SmallRng::seed_from_u64(objects.seed);
-        let mut delays = Histogram::<u64>::new_with_bounds(1, 60_000_000, 3).expect("legal bounds");
+        let mut latencies =
+            Histogram::<u64>::new_with_bounds(1, 60_000_000, 3).expect("legal bounds");
         for _ in 0..READS {
             let pod = random.random_range(0..self.revisions.len());
             let versions = &self.revisions[pod];
@@ -408,19 +413,19 @@ impl Subject {
             };
             let (key, value) = (self.pod)(objects, pod as u64, version as u64);
             let request = get(&key, revision);
-            let began = Instant::now();
-            let answer = self.client.range(request).await;
-            delays.saturating_record(began.elapsed().as_micros() as u64);
-            let answer = answer.map_err(|error| self.fail(&error))?.into_inner();
-            if answer.kvs.len() != 1 || answer.kvs[0].value != value {
+            let started = Instant::now();
+            let response = self.client.range(request).await;
+            latencies.saturating_record(started.elapsed().as_micros() as u64);
+            let response = response.map_err(|error| self.fail(&error))?.into_inner();
+            if response.kvs.len() != 1 || response.kvs[0].value != value {
                 return Err(self.fail(&format!(
                     "version {version} of {key} differs from the value that was written"
                 )));
             }
         }
         Ok(Delay {
-            p50: delays.value_at_quantile(0.5),
-            p99: delays.value_at_quantile(0.99),
+            p50: latencies.value_at_quantile(0.5),
+            p99: latencies.value_at_quantile(0.99),
         })
     }
 
@@ -429,9 +434,9 @@ impl Subject {
         let url = self.cluster.client_urls()[0].clone();
         let client = MaintenanceClient::connect(url).await;
         let mut client = client.map_err(|error| self.fail(&error))?;
-        let began = Instant::now();
+        let started = Instant::now();
         let hash = client.hash_kv(pb::HashKvRequest { revision: 0 }).await;
         hash.map_err(|error| self.fail(&error))?;
-        Ok(began.elapsed().as_millis() as u64)
+        Ok(started.elapsed().as_millis() as u64)
     }
 }

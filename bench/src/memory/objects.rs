@@ -10,8 +10,8 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
 use super::parts::{
-    CONDITIONS, hex, letters, managed, node_name, owner, projected, status_fields, stored, time,
-    uuid,
+    CONDITIONS, hex, managed_fields_entry, name_suffix, node_name, owner_reference,
+    projected_volume, status_fields, storage_envelope, time, uuid,
 };
 use super::wire::Message;
 
@@ -112,7 +112,7 @@ impl Objects {
         // Pods of many deployments are created side by side.
         let template = self.template(number / (REPLICAS * 8) * 8 + number % 8);
         let mut random = self.random(1, number);
-        let suffix = letters(&mut random, 5);
+        let suffix = name_suffix(&mut random, 5);
         let name = format!("{}-{}-{suffix}", template.name, template.hash);
         let node = node_name(number / PODS_PER_NODE);
         let created = EPOCH_SECONDS + number / 4;
@@ -123,7 +123,7 @@ impl Objects {
             number >> 8 & 255,
             number & 255
         );
-        let token = format!("kube-api-access-{}", letters(&mut random, 5));
+        let token = format!("kube-api-access-{}", name_suffix(&mut random, 5));
         let status = self.status(&template, number, version, created, &address, &mut random);
         let meta = Message::default()
             .text(1, &name)
@@ -141,7 +141,7 @@ impl Objects {
             )
             .message(
                 13,
-                owner(
+                owner_reference(
                     "ReplicaSet",
                     &format!("{}-{}", template.name, template.hash),
                     &template.owner,
@@ -149,7 +149,7 @@ impl Objects {
             )
             .message(
                 17,
-                managed(
+                managed_fields_entry(
                     "kube-controller-manager",
                     created,
                     "",
@@ -158,7 +158,7 @@ impl Objects {
             )
             .message(
                 17,
-                managed(
+                managed_fields_entry(
                     "kubelet",
                     created + 3 + version * 61,
                     "status",
@@ -166,7 +166,7 @@ impl Objects {
                 ),
             );
         let spec = Message::default()
-            .message(1, projected(&token))
+            .message(1, projected_volume(&token))
             .each(1, ["config", "scratch"], |volume| {
                 let source = Message::default().message(
                     1,
@@ -206,7 +206,7 @@ impl Objects {
             .message(2, spec)
             .message(3, status);
         let key = format!("/registry/pods/{}/{name}", template.namespace);
-        (key, stored("v1", "Pod", pod))
+        (key, storage_envelope("v1", "Pod", pod))
     }
 
     /// The heartbeat of a node: a small object that is written very often.
@@ -218,14 +218,17 @@ impl Objects {
             .text(3, "kube-node-lease")
             .text(5, uuid(&mut random))
             .message(8, time(EPOCH_SECONDS))
-            .message(13, owner("Node", &name, &uuid(&mut random)));
+            .message(13, owner_reference("Node", &name, &uuid(&mut random)));
         let spec = Message::default().text(1, &name).number(2, 40).message(
             4,
             time(EPOCH_SECONDS + version * 10).number(2, random.random_range(0..1_000_000) * 1000),
         );
         let lease = Message::default().message(1, meta).message(2, spec);
         let key = format!("/registry/leases/kube-node-lease/{name}");
-        (key, stored("coordination.k8s.io/v1", "Lease", lease))
+        (
+            key,
+            storage_envelope("coordination.k8s.io/v1", "Lease", lease),
+        )
     }
 
     /// An event about a pod.
@@ -236,7 +239,7 @@ impl Objects {
             "{}-{}-{}",
             template.name,
             template.hash,
-            letters(&mut random, 5)
+            name_suffix(&mut random, 5)
         );
         let name = format!("{pod}.{:016x}", random.random::<u64>());
         let at = EPOCH_SECONDS + number;
@@ -246,7 +249,7 @@ impl Objects {
             .text(3, &template.namespace)
             .text(5, uuid(&mut random))
             .message(8, time(at))
-            .message(17, managed("kubelet", at, "", fields));
+            .message(17, managed_fields_entry("kubelet", at, "", fields));
         let about = Message::default()
             .text(1, "Pod")
             .text(2, &template.namespace)
@@ -281,7 +284,7 @@ impl Objects {
             .number(8, 1)
             .text(9, "Normal");
         let key = format!("/registry/events/{}/{name}", template.namespace);
-        (key, stored("v1", "Event", event))
+        (key, storage_envelope("v1", "Event", event))
     }
 
     fn random(self, kind: u64, number: u64) -> SmallRng {
@@ -295,7 +298,7 @@ impl Objects {
         let word = |random: &mut SmallRng| WORDS[random.random_range(0..WORDS.len())];
         let name = format!("{}-{}", word(&mut random), word(&mut random));
         let namespace = format!("team-{}", word(&mut random));
-        let hash = letters(&mut random, 10);
+        let hash = name_suffix(&mut random, 10);
         let containers = [
             (name.clone(), 34),
             ("istio-proxy".to_owned(), 22),
@@ -387,8 +390,8 @@ impl Objects {
                 .iter()
                 .zip(ids)
                 .enumerate()
-                .map(|(place, (container, id))| {
-                    let restarts = if place == 0 { restarts } else { 0 };
+                .map(|(index, (container, id))| {
+                    let restarts = if index == 0 { restarts } else { 0 };
                     let id = if restarts == 0 {
                         id
                     } else {
@@ -548,7 +551,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn objects_are_those_of_their_seed_and_updates_change_little() {
+    fn objects_are_deterministic_and_updates_change_few_bytes() {
         let objects = Objects { seed: 3 };
         let (key, created) = objects.pod(70, 0);
         assert_eq!((key.clone(), created.clone()), objects.pod(70, 0));

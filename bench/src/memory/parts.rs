@@ -17,7 +17,7 @@ pub(super) const CONDITIONS: [&str; 5] = [
 ];
 
 /// An object as it is stored: behind a magic number, with its type.
-pub(super) fn stored(version: &str, kind: &str, object: Message) -> Vec<u8> {
+pub(super) fn storage_envelope(version: &str, kind: &str, object: Message) -> Vec<u8> {
     let kind = Message::default().text(1, version).text(2, kind);
     let unknown = Message::default()
         .message(1, kind)
@@ -27,7 +27,7 @@ pub(super) fn stored(version: &str, kind: &str, object: Message) -> Vec<u8> {
     [b"k8s\0", &unknown.into_bytes()[..]].concat()
 }
 
-pub(super) fn projected(token: &str) -> Message {
+pub(super) fn projected_volume(token: &str) -> Message {
     let service_account = Message::default()
         .text(1, "")
         .number(2, 3607)
@@ -42,7 +42,12 @@ pub(super) fn projected(token: &str) -> Message {
         .message(2, Message::default().message(26, sources))
 }
 
-pub(super) fn managed(manager: &str, at: u64, subresource: &str, fields: &str) -> Message {
+pub(super) fn managed_fields_entry(
+    manager: &str,
+    at: u64,
+    subresource: &str,
+    fields: &str,
+) -> Message {
     Message::default()
         .text(1, manager)
         .text(2, "Update")
@@ -53,7 +58,7 @@ pub(super) fn managed(manager: &str, at: u64, subresource: &str, fields: &str) -
         .text(8, subresource)
 }
 
-pub(super) fn owner(kind: &str, name: &str, uid: &str) -> Message {
+pub(super) fn owner_reference(kind: &str, name: &str, uid: &str) -> Message {
     Message::default()
         .text(1, kind)
         .text(3, name)
@@ -95,7 +100,7 @@ pub(super) fn uuid(random: &mut SmallRng) -> String {
 }
 
 /// Letters and digits as Kubernetes draws them for names.
-pub(super) fn letters(random: &mut SmallRng, count: usize) -> String {
+pub(super) fn name_suffix(random: &mut SmallRng, count: usize) -> String {
     const LETTERS: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
     (0..count)
         .map(|_| char::from(LETTERS[random.random_range(0..LETTERS.len())]))

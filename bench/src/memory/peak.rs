@@ -9,14 +9,14 @@ use crate::compare::process::resident_bytes;
 const INTERVAL: Duration = Duration::from_millis(50);
 
 /// Samples a process until it is dropped.
-pub(super) struct Peak(Arc<AtomicU64>);
+pub(super) struct PeakSampler(Arc<AtomicU64>);
 
-impl Peak {
-    pub(super) fn of(process: u32) -> Self {
+impl PeakSampler {
+    pub(super) fn start(process: u32) -> Self {
         let peak = Arc::new(AtomicU64::new(0));
-        let wanted = Arc::downgrade(&peak);
+        let weak = Arc::downgrade(&peak);
         std::thread::spawn(move || {
-            while let Some(peak) = wanted.upgrade() {
+            while let Some(peak) = weak.upgrade() {
                 peak.fetch_max(resident_bytes(process).1, Ordering::Relaxed);
                 std::thread::sleep(INTERVAL);
             }

@@ -18,7 +18,7 @@ const SERVERS: [(&str, [RGBColor; 2]); 2] = [
 type Line = (&'static str, fn(&Figures) -> f64);
 
 /// Prints the table, and leaves table, figures and chart.
-pub(super) fn store(output: &Path, points: &[Point]) -> Result<(), String> {
+pub(super) fn write_report(output: &Path, points: &[Point]) -> Result<(), String> {
     let text = table(points);
     println!("\n{text}");
     let fail = |error: std::io::Error| format!("{}: {error}", output.display());
@@ -39,24 +39,25 @@ fn table(points: &[Point]) -> String {
          |--:|---|--:|--:|--:|--:|--:|--:|--:|--:|\n",
     );
     for point in points {
-        for (name, of) in [("quorate", Some(point.ours)), ("etcd", point.etcd)] {
-            let Some(of) = of else { continue };
+        for (name, figures) in [("quorate", Some(point.ours)), ("etcd", point.etcd)] {
+            let Some(figures) = figures else { continue };
             let ratio = |bytes: u64| bytes as f64 / point.stored_bytes as f64;
             let _ = writeln!(
                 text,
                 "| {:.2} GB | {name} | {:.3} | {:.3} | {:.3} | {:.3} | {}, {} µs | {}, {} µs | {} ms | {} |",
                 point.stored_bytes as f64 / 1e9,
-                ratio(of.own_bytes),
-                ratio(of.peak_bytes),
-                ratio(of.resident_bytes),
-                ratio(of.disk_bytes),
-                of.newest_us.p50,
-                of.newest_us.p99,
-                of.oldest_us.p50,
-                of.oldest_us.p99,
-                of.hash_ms,
-                of.restart_ms
-                    .zip(of.cold_restart_ms)
+                ratio(figures.own_bytes),
+                ratio(figures.peak_bytes),
+                ratio(figures.resident_bytes),
+                ratio(figures.disk_bytes),
+                figures.newest_us.p50,
+                figures.newest_us.p99,
+                figures.oldest_us.p50,
+                figures.oldest_us.p99,
+                figures.hash_ms,
+                figures
+                    .restart_ms
+                    .zip(figures.cold_restart_ms)
                     .map(|(cached, cold)| format!("{cached}, {cold} ms"))
                     .unwrap_or_default(),
             );
@@ -108,18 +109,18 @@ fn panel(
     let mut series = Vec::new();
     for (number, (server, colors)) in SERVERS.into_iter().enumerate() {
         for ((name, value), color) in lines.iter().zip(colors) {
-            let place = |point: &Point| {
+            let coordinate = |point: &Point| {
                 let figures = [Some(point.ours), point.etcd][number];
                 let growing = figures.filter(|it| it.restart_ms.is_none())?;
                 Some((gigabytes(point.stored_bytes), value(&growing)))
             };
-            let places: Vec<_> = points.iter().filter_map(place).collect();
-            if !places.is_empty() {
-                series.push((format!("{server}, {name}"), color, places));
+            let coordinates: Vec<_> = points.iter().filter_map(coordinate).collect();
+            if !coordinates.is_empty() {
+                series.push((format!("{server}, {name}"), color, coordinates));
             }
         }
     }
-    let all = series.iter().flat_map(|(_, _, places)| places);
+    let all = series.iter().flat_map(|(_, _, coordinates)| coordinates);
     let (widest, highest) = all.fold((0.0, 0.0), |most, (x, y)| (x.max(most.0), y.max(most.1)));
     let mut chart = ChartBuilder::on(area)
         .caption(title, ("sans-serif", 18))
@@ -132,13 +133,13 @@ fn panel(
         .max_light_lines(0)
         .x_desc("GB stored")
         .draw()?;
-    for (name, color, places) in series {
-        let dots = places
+    for (name, color, coordinates) in series {
+        let dots = coordinates
             .iter()
-            .map(|place| Circle::new(*place, 3, color.filled()));
+            .map(|coordinate| Circle::new(*coordinate, 3, color.filled()));
         chart.draw_series(dots)?;
         chart
-            .draw_series([PathElement::new(places, color.stroke_width(2))])?
+            .draw_series([PathElement::new(coordinates, color.stroke_width(2))])?
             .label(name)
             .legend(move |(x, y)| Circle::new((x + 10, y), 4, color.filled()));
     }

@@ -11,7 +11,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-use crate::fleet::trial::{Load, Trial};
+use crate::fleet::step_runner::{LoadOptions, StepRunner};
 use crate::lifecycle::server;
 use quorate_sim_real::server::Server;
 
@@ -36,10 +36,10 @@ pub(crate) struct Options {
     plan: Option<PathBuf>,
     /// Path to a binary that the plan refers to, such as `etcd-3.6=/usr/lib/etcd-3.6/etcd`. Used
     /// with --plan. Can be repeated.
-    #[arg(long, value_name = "NAME=PATH", value_parser = plan::program)]
+    #[arg(long, value_name = "NAME=PATH", value_parser = plan::parse_binary_arg)]
     program: Vec<(String, PathBuf)>,
     #[command(flatten)]
-    load: Load,
+    load: LoadOptions,
     /// Extra arguments for every member.
     #[arg(last = true)]
     extra: Vec<String>,
@@ -47,37 +47,41 @@ pub(crate) struct Options {
 
 /// Migrates there and back; `true` if everything holds.
 pub(crate) async fn run(options: &Options) -> Result<bool, String> {
-    if let Some(control) = &options.plan {
-        return plan::follow(options, control).await;
+    if let Some(quoratectl) = &options.plan {
+        return plan::follow(options, quoratectl).await;
     }
     let etcd = server(&options.etcd, &options.extra)?;
     let ours = server(&options.server, &options.extra)?;
-    let mut trial = Trial::begin(&options.load, &etcd, options.members, None).await?;
+    let mut runner = StepRunner::start(&options.load, &etcd, options.members, None).await?;
     for round in 1..=options.rounds {
-        replace_all(&mut trial, &ours, round).await?;
-        replace_all(&mut trial, &etcd, round).await?;
+        replace_all(&mut runner, &ours, round).await?;
+        replace_all(&mut runner, &etcd, round).await?;
     }
-    trial.finish().await
+    runner.finish().await
 }
 
 /// Replaces every member by one of a server, the leader among them.
-async fn replace_all(trial: &mut Trial, by: &Server, round: usize) -> Result<(), String> {
-    for old in trial.fleet.names() {
-        let new = trial.fleet.next_name();
-        let name = &by.name;
-        trial
-            .step(&format!("{round}: {name} joins as {new}"), async |trial| {
-                trial.fleet.join(by).await
+async fn replace_all(
+    runner: &mut StepRunner,
+    replacement: &Server,
+    round: usize,
+) -> Result<(), String> {
+    for old in runner.fleet.names() {
+        let new = runner.fleet.next_name();
+        let name = &replacement.name;
+        runner
+            .step(&format!("{round}: {name} joins as {new}"), async |runner| {
+                runner.fleet.join(replacement).await
             })
             .await?;
-        trial
-            .step(&format!("{round}: {new} becomes leader"), async |trial| {
-                trial.fleet.make_leader(&new).await
+        runner
+            .step(&format!("{round}: {new} becomes leader"), async |runner| {
+                runner.fleet.transfer_leadership(&new).await
             })
             .await?;
-        trial
-            .step(&format!("{round}: {old} is removed"), async |trial| {
-                trial.fleet.remove(&old).await
+        runner
+            .step(&format!("{round}: {old} is removed"), async |runner| {
+                runner.fleet.remove(&old).await
             })
             .await?;
     }

@@ -9,9 +9,9 @@
 //! the log at least: the longest sync is shown beside it, and without syncs what is left are the server's own delays.
 //! The last columns show how long the whole machine stood still, and the longest wait without that.
 
-mod loads;
+mod background;
+mod fsyncs;
 mod puts;
-mod syncs;
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -23,13 +23,13 @@ use clap::Args;
 use tempfile::TempDir;
 
 use crate::cluster::Cluster;
-use crate::stops::Stops;
-use loads::{Load, Side};
-use puts::Waits;
-use syncs::Syncs;
+use crate::stalls::Stalls;
+use background::{BackgroundWork, ServerUnderTest};
+use fsyncs::FsyncHistogram;
+use puts::LatencyStats;
 
 /// Puts go on for this long before a load begins: by then what the last one has left behind has ended.
-const REST: Duration = Duration::from_millis(500);
+const WARM_UP: Duration = Duration::from_millis(500);
 
 /// Which servers, with how much data.
 #[derive(Args)]
@@ -51,7 +51,7 @@ pub(crate) struct Options {
     puts_per_second: u32,
     /// Run only these kinds of background work (comma-separated).
     #[arg(long, value_enum, value_delimiter = ',')]
-    only: Vec<Load>,
+    only: Vec<BackgroundWork>,
     /// Disable fsync, to measure only the latency that the server itself adds.
     #[arg(long)]
     no_sync: bool,
@@ -93,58 +93,64 @@ fn measure(options: &Options, binary: &Path, name: &str, directory: &Path) -> Re
     let mut cluster = Cluster::new(binary, directory, 1, &flags)?;
     cluster.start(0)?;
     let url = cluster.client_urls().remove(0);
-    let mut side = Side {
+    let mut server = ServerUnderTest {
         binary,
         directory,
         flags: &flags,
         address: url.trim_start_matches("http://").to_owned(),
         cluster,
     };
-    side.wait_until_it_serves()?;
+    server.wait_until_ready()?;
     let value_bytes = options.value_bytes as usize;
-    let began = Instant::now();
-    side.fill(options.gigabytes, value_bytes)?;
-    let took = began.elapsed().as_secs_f64();
+    let started = Instant::now();
+    server.fill(options.gigabytes, value_bytes)?;
+    let took = started.elapsed().as_secs_f64();
     eprintln!("{name}: loaded {} GB in {took:.1} s", options.gigabytes);
 
-    for load in Load::chosen(&options.only) {
-        let address = side.address.clone();
-        let is_over = AtomicBool::new(false);
-        let (ran, puts, stops) = thread::scope(|scope| {
-            let watching = scope.spawn(|| Stops::watch(&is_over));
-            let putting =
-                scope.spawn(|| puts::put_steadily(&address, options.puts_per_second, &is_over));
-            thread::sleep(REST);
-            let ran = beside(&mut side, load);
-            is_over.store(true, Ordering::Relaxed);
-            let stops = watching.join().expect("no panic");
-            (ran, putting.join().expect("no panic"), stops)
+    for work in BackgroundWork::selected(&options.only) {
+        let address = server.address.clone();
+        let is_done = AtomicBool::new(false);
+        let (result, puts, stalls) = thread::scope(|scope| {
+            let watching = scope.spawn(|| Stalls::record(&is_done));
+            let putting = scope
+                .spawn(|| puts::put_at_fixed_rate(&address, options.puts_per_second, &is_done));
+            thread::sleep(WARM_UP);
+            let result = run_background_work(&mut server, work);
+            is_done.store(true, Ordering::Relaxed);
+            let stalls = watching.join().expect("no panic");
+            (result, putting.join().expect("no panic"), stalls)
         });
-        let ((time, syncs), puts) = (ran?, puts?);
-        side.clean()?;
-        let waits = Waits::during(&puts, &time, &stops);
+        let ((time, fsyncs), puts) = (result?, puts?);
+        server.clean()?;
+        let latency = LatencyStats::during(&puts, &time, &stalls);
         println!(
             "  {name:<10} {:<22} {:>14.1} {:>13} {:>9} {:>17} {:>16.1} {:>9.1} {:>17.2} {:>20.1}",
-            load.name(),
-            waits.longest.as_secs_f64() * 1e3,
-            waits.long,
-            waits.refused,
-            syncs.longest(),
-            waits.client_late.as_secs_f64() * 1e3,
+            work.name(),
+            latency.max.as_secs_f64() * 1e3,
+            latency.slow,
+            latency.rejected,
+            fsyncs.slowest_bucket(),
+            latency.max_client_lag.as_secs_f64() * 1e3,
             (time.end - time.start).as_secs_f64(),
-            stops.during(&time).as_secs_f64(),
-            waits.longest_without_stops.as_secs_f64() * 1e3,
+            stalls.during(&time).as_secs_f64(),
+            latency.max_excluding_stalls.as_secs_f64() * 1e3,
         );
     }
     Ok(())
 }
 
 /// When a load ran, and the syncs meanwhile.
-fn beside(side: &mut Side<'_>, load: Load) -> Result<(Range<Instant>, Syncs), String> {
-    let syncs = Syncs::of(&side.address)?;
-    let began = Instant::now();
-    let ran = side.run(load);
-    ran.map_err(|error| format!("{}: {error}", load.name()))?;
-    let time = began..Instant::now();
-    Ok((time, Syncs::of(&side.address)?.since(&syncs)))
+fn run_background_work(
+    server: &mut ServerUnderTest<'_>,
+    work: BackgroundWork,
+) -> Result<(Range<Instant>, FsyncHistogram), String> {
+    let fsyncs = FsyncHistogram::scrape(&server.address)?;
+    let started = Instant::now();
+    let result = server.run(work);
+    result.map_err(|error| format!("{}: {error}", work.name()))?;
+    let time = started..Instant::now();
+    Ok((
+        time,
+        FsyncHistogram::scrape(&server.address)?.since(&fsyncs),
+    ))
 }

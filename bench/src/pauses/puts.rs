@@ -9,100 +9,100 @@ use bytes::Bytes;
 use prost::Message as _;
 use quorate_proto::etcdserverpb as pb;
 
-use crate::cores::go_first;
-use crate::http2::{Connection, What};
-use crate::stops::Stops;
+use crate::http2::{Connection, EventKind};
+use crate::scheduling::raise_priority;
+use crate::stalls::Stalls;
 
 /// They are written in turn.
 const KEYS: u64 = 50_000;
 const VALUE_BYTES: usize = 256;
 /// Calls that are open at once: fewer than any server refuses. Those that are due wait for their turn, and that counts.
-const OPEN_MAX: usize = 10_000;
+const IN_FLIGHT_MAX: usize = 10_000;
 /// What is a long wait.
-const LONG: Duration = Duration::from_millis(20);
+const SLOW_THRESHOLD: Duration = Duration::from_millis(20);
 
 /// A put that was answered.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Put {
     due: Instant,
     sent: Instant,
-    answered: Instant,
-    is_refused: bool,
+    completed: Instant,
+    is_rejected: bool,
 }
 
 /// What puts waited.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Waits {
-    pub(super) longest: Duration,
+pub(super) struct LatencyStats {
+    pub(super) max: Duration,
     /// The same, if the time does not count in which the machine stood still.
-    pub(super) longest_without_stops: Duration,
+    pub(super) max_excluding_stalls: Duration,
     /// How many waited for more than 20 ms.
-    pub(super) long: usize,
+    pub(super) slow: usize,
     /// How many were not even taken.
-    pub(super) refused: usize,
+    pub(super) rejected: usize,
     /// The most that the client itself was late with one that it could have sent.
-    pub(super) client_late: Duration,
+    pub(super) max_client_lag: Duration,
 }
 
-impl Waits {
+impl LatencyStats {
     /// Of puts that were under way in this time.
-    pub(super) fn during(puts: &[Put], time: &Range<Instant>, stops: &Stops) -> Self {
-        let mut waits = Self {
-            longest: Duration::ZERO,
-            longest_without_stops: Duration::ZERO,
-            long: 0,
-            refused: 0,
-            client_late: Duration::ZERO,
+    pub(super) fn during(puts: &[Put], time: &Range<Instant>, stalls: &Stalls) -> Self {
+        let mut stats = Self {
+            max: Duration::ZERO,
+            max_excluding_stalls: Duration::ZERO,
+            slow: 0,
+            rejected: 0,
+            max_client_lag: Duration::ZERO,
         };
         for put in puts {
-            if put.answered < time.start || put.due > time.end {
+            if put.completed < time.start || put.due > time.end {
                 continue;
             }
-            let took = put.answered - put.due;
-            waits.longest = waits.longest.max(took);
-            let running = took - stops.during(&(put.due..put.answered));
-            waits.longest_without_stops = waits.longest_without_stops.max(running);
-            waits.long += usize::from(took > LONG);
-            waits.refused += usize::from(put.is_refused);
-            waits.client_late = waits.client_late.max(put.sent - put.due);
+            let latency = put.completed - put.due;
+            stats.max = stats.max.max(latency);
+            let running = latency - stalls.during(&(put.due..put.completed));
+            stats.max_excluding_stalls = stats.max_excluding_stalls.max(running);
+            stats.slow += usize::from(latency > SLOW_THRESHOLD);
+            stats.rejected += usize::from(put.is_rejected);
+            stats.max_client_lag = stats.max_client_lag.max(put.sent - put.due);
         }
-        waits
+        stats
     }
 }
 
-struct Open {
+struct PendingPut {
     due: Instant,
     sent: Instant,
     has_message: bool,
 }
 
 /// Puts so many in each second until it is over, and waits for the last answers.
-pub(super) fn put_steadily(
+pub(super) fn put_at_fixed_rate(
     address: &str,
     per_second: u32,
-    is_over: &AtomicBool,
+    is_done: &AtomicBool,
 ) -> Result<Vec<Put>, String> {
-    go_first();
+    raise_priority();
     let fail = |error: std::io::Error| format!("put failed: {error}");
     let mut connection = Connection::open(address, false).map_err(fail)?;
     let method = connection.method("/etcdserverpb.KV/Put", &[]);
     let value = Bytes::from(vec![b'v'; VALUE_BYTES]);
-    let began = Instant::now();
+    let started = Instant::now();
     let (mut puts, mut sent) = (Vec::new(), 0);
     let mut open = HashMap::new();
     let mut events = Vec::new();
     loop {
-        let due = began + Duration::from_secs(sent) / per_second;
+        let due = started + Duration::from_secs(sent) / per_second;
         let now = Instant::now();
-        let goes_on = !is_over.load(Ordering::Relaxed);
-        if goes_on && due <= now && open.len() < OPEN_MAX {
+        let keep_going = !is_done.load(Ordering::Relaxed);
+        if keep_going && due <= now && open.len() < IN_FLIGHT_MAX {
             let put = pb::PutRequest {
                 key: format!("steady/{:08}", sent % KEYS).into(),
                 value: value.clone(),
                 ..Default::default()
             };
             let stream = connection.call(&method, |out| put.encode(out).expect("a buffer grows"));
-            let put = Open {
+            let put = PendingPut {
                 due,
                 sent: now,
                 has_message: false,
@@ -111,28 +111,28 @@ pub(super) fn put_steadily(
             sent += 1;
             continue;
         }
-        if !goes_on && open.is_empty() {
+        if !keep_going && open.is_empty() {
             return Ok(puts);
         }
-        let next = (goes_on && open.len() < OPEN_MAX).then_some(due);
-        connection.turn(next, &mut events).map_err(fail)?;
-        let answered = Instant::now();
+        let next = (keep_going && open.len() < IN_FLIGHT_MAX).then_some(due);
+        connection.exchange(next, &mut events).map_err(fail)?;
+        let completed = Instant::now();
         for event in events.drain(..) {
-            match event.what {
-                What::Message(_) => {
+            match event.kind {
+                EventKind::Message(_) => {
                     if let Some(put) = open.get_mut(&event.stream) {
                         put.has_message = true;
                     }
                 }
-                What::End => {
+                EventKind::End => {
                     let put = open
                         .remove(&event.stream)
                         .ok_or("received a response that matches no request")?;
                     puts.push(Put {
                         due: put.due,
                         sent: put.sent,
-                        answered,
-                        is_refused: !put.has_message,
+                        completed,
+                        is_rejected: !put.has_message,
                     });
                 }
             }
@@ -145,14 +145,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_wait_counts_for_what_it_was_beside() {
+    fn stats_include_only_puts_that_overlap_the_interval() {
         let zero = Instant::now();
         let at = |ms| zero + Duration::from_millis(ms);
-        let put = |due, sent, answered| Put {
+        let put = |due, sent, completed| Put {
             due: at(due),
             sent: at(sent),
-            answered: at(answered),
-            is_refused: sent == 133,
+            completed: at(completed),
+            is_rejected: sent == 133,
         };
         let puts = [
             put(0, 49, 50),
@@ -161,14 +161,17 @@ mod tests {
             put(199, 199, 260),
             put(201, 900, 999),
         ];
-        let waits = Waits {
-            longest: Duration::from_millis(61),
-            longest_without_stops: Duration::from_millis(30),
-            long: 2,
-            refused: 1,
-            client_late: Duration::from_millis(3),
+        let stats = LatencyStats {
+            max: Duration::from_millis(61),
+            max_excluding_stalls: Duration::from_millis(30),
+            slow: 2,
+            rejected: 1,
+            max_client_lag: Duration::from_millis(3),
         };
-        let stops = Stops(vec![at(150)..at(160), at(210)..at(300)]);
-        assert_eq!(Waits::during(&puts, &(at(100)..at(200)), &stops), waits);
+        let stalls = Stalls(vec![at(150)..at(160), at(210)..at(300)]);
+        assert_eq!(
+            LatencyStats::during(&puts, &(at(100)..at(200)), &stalls),
+            stats
+        );
     }
 }

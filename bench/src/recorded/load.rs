@@ -9,36 +9,38 @@ use quorate_net::grpc::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::compare::TargetUnion;
 use quorate_proto::etcdserverpb::{request_op, response_op};
-use quorate_sim::history::{Answer, Compare, Found, Is, KeyValue, Keys, Operation, Step};
+use quorate_sim::history::{
+    Compare, CompareCondition, KeyValue, Keys, Operation, OperationResponse, Step, StepResult,
+};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 
 /// How long a client waits for an answer.
-const PATIENCE: Duration = Duration::from_secs(3);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// How many keys there are.
 const KEYS: usize = 8;
 
 /// What all clients share.
-pub(crate) struct Shared {
+pub(crate) struct HistoryRecorder {
     started: Instant,
     pub(crate) history: Mutex<Vec<Operation>>,
-    pub(crate) pulse: Mutex<Pulse>,
+    pub(crate) downtime: Mutex<DowntimeTracker>,
     /// Requests that the server refused.
-    pub(crate) failed: AtomicU64,
+    pub(crate) rejected: AtomicU64,
     /// Requests whose outcome is unknown.
     pub(crate) unknown: AtomicU64,
 }
 
-impl Shared {
+impl HistoryRecorder {
     pub(crate) fn new() -> Arc<Self> {
         let started = Instant::now();
         Arc::new(Self {
             started,
             history: Mutex::default(),
-            pulse: Mutex::new(Pulse::new(started)),
-            failed: AtomicU64::new(0),
+            downtime: Mutex::new(DowntimeTracker::new(started)),
+            rejected: AtomicU64::new(0),
             unknown: AtomicU64::new(0),
         })
     }
@@ -48,12 +50,12 @@ impl Shared {
     }
 
     /// Counts a request without an answer.
-    fn count(&self, refusal: Option<&Status>) {
-        let is_refused = refusal.is_some_and(|status| {
+    fn count_error(&self, error: Option<&Status>) {
+        let is_rejected = error.is_some_and(|status| {
             status.message().starts_with("etcdserver: ") && !status.message().contains("timed out")
         });
-        let counter = if is_refused {
-            &self.failed
+        let counter = if is_rejected {
+            &self.rejected
         } else {
             &self.unknown
         };
@@ -62,50 +64,50 @@ impl Shared {
 }
 
 /// The longest time in which no client had a value written.
-pub(crate) struct Pulse {
-    beats: u64,
+pub(crate) struct DowntimeTracker {
+    write_count: u64,
     last: Instant,
     longest: Duration,
 }
 
-impl Pulse {
+impl DowntimeTracker {
     fn new(now: Instant) -> Self {
         Self {
-            beats: 0,
+            write_count: 0,
             last: now,
             longest: Duration::ZERO,
         }
     }
 
     /// A write was acknowledged.
-    fn beat(&mut self, now: Instant) {
-        self.beats += 1;
+    fn on_write(&mut self, now: Instant) {
+        self.write_count += 1;
         self.longest = self.longest.max(now.saturating_duration_since(self.last));
         self.last = self.last.max(now);
     }
 
     /// How many writes were acknowledged so far.
-    pub(crate) fn beats(&self) -> u64 {
-        self.beats
+    pub(crate) fn write_count(&self) -> u64 {
+        self.write_count
     }
 
     /// The longest time without a write since this was asked last. What is under way counts as far as it has come, and
     /// goes on counting from its beginning.
     pub(crate) fn take_longest(&mut self, now: Instant) -> Duration {
-        let under_way = now.saturating_duration_since(self.last);
-        std::mem::take(&mut self.longest).max(under_way)
+        let ongoing = now.saturating_duration_since(self.last);
+        std::mem::take(&mut self.longest).max(ongoing)
     }
 }
 
 /// How a client works.
-pub(crate) struct Manner {
+pub(crate) struct ClientConfig {
     /// Makes its values its own.
     pub(crate) number: usize,
     pub(crate) seed: u64,
     /// It rests this long after each operation.
-    pub(crate) rest: Duration,
+    pub(crate) think_time: Duration,
     /// It ends when this is set.
-    pub(crate) is_over: Arc<AtomicBool>,
+    pub(crate) is_done: Arc<AtomicBool>,
 }
 
 /// Connections that come and go with the members.
@@ -121,72 +123,79 @@ pub(crate) fn connect(url: &str) -> Result<KvClient<Channel>, String> {
 
 /// One client: one operation at a time, until told to end.
 pub(crate) async fn client(
-    shared: Arc<Shared>,
-    manner: Manner,
+    recorder: Arc<HistoryRecorder>,
+    config: ClientConfig,
     mut members: Vec<KvClient<Channel>>,
 ) {
-    let number = manner.number;
-    let mut random = SmallRng::seed_from_u64(manner.seed ^ (number as u64) << 32);
+    let number = config.number;
+    let mut random = SmallRng::seed_from_u64(config.seed ^ (number as u64) << 32);
     let mut count = 0u64;
-    let mut seen = [0i64; KEYS];
-    while !manner.is_over.load(Ordering::Relaxed) {
+    let mut mod_revisions = [0i64; KEYS];
+    while !config.is_done.load(Ordering::Relaxed) {
         count += 1;
-        let place = random.random_range(0..KEYS);
+        let key_index = random.random_range(0..KEYS);
         let value = format!("{number}-{count}");
-        let mut operation = draw(&mut random, number as u64, place, value, seen[place]);
+        let mut operation = random_operation(
+            &mut random,
+            number as u64,
+            key_index,
+            value,
+            mod_revisions[key_index],
+        );
         let index = random.random_range(0..members.len());
         let member = &mut members[index];
-        operation.began_ns = shared.now_ns();
-        let answer = tokio::time::timeout(PATIENCE, carry_out(member, &operation)).await;
-        let ended_ns = shared.now_ns();
-        let is_unknown = match answer {
-            Ok(Ok(answer)) => {
-                let answer = Answer { ended_ns, ..answer };
-                if matches!(answer.results[..], [Found::Put]) {
-                    let mut pulse = shared.pulse.lock().expect("no panic");
-                    pulse.beat(Instant::now());
+        operation.began_ns = recorder.now_ns();
+        let result = tokio::time::timeout(REQUEST_TIMEOUT, execute(member, &operation)).await;
+        let ended_ns = recorder.now_ns();
+        let is_unknown = match result {
+            Ok(Ok(result)) => {
+                let result = OperationResponse { ended_ns, ..result };
+                if matches!(result.results[..], [StepResult::Put]) {
+                    let mut downtime = recorder.downtime.lock().expect("no panic");
+                    downtime.on_write(Instant::now());
                 }
-                seen[place] = learned(&operation, &answer, place).unwrap_or(seen[place]);
-                operation.answer = Some(answer);
+                mod_revisions[key_index] = observed_mod_revision(&operation, &result, key_index)
+                    .unwrap_or(mod_revisions[key_index]);
+                operation.answer = Some(result);
                 false
             }
             Ok(Err(status)) => {
-                shared.count(Some(&status));
+                recorder.count_error(Some(&status));
                 true
             }
             Err(_) => {
-                shared.count(None);
+                recorder.count_error(None);
                 true
             }
         };
-        shared.history.lock().expect("no panic").push(operation);
+        recorder.history.lock().expect("no panic").push(operation);
         if is_unknown {
             tokio::time::sleep(Duration::from_millis(20)).await;
-        } else if !manner.rest.is_zero() {
-            tokio::time::sleep(manner.rest).await;
+        } else if !config.think_time.is_zero() {
+            tokio::time::sleep(config.think_time).await;
         }
     }
 }
 
-fn name(place: usize) -> String {
-    format!("key{place}")
+fn name(key_index: usize) -> String {
+    format!("key{key_index}")
 }
 
 /// Puts, swaps, deletions and reads, of one key or of all.
-fn draw(
+fn random_operation(
     random: &mut SmallRng,
     client: u64,
-    place: usize,
+    key_index: usize,
     value: String,
     expected: i64,
 ) -> Operation {
-    let key = name(place);
+    let key = name(key_index);
     match random.random_range(0..20) {
         0..7 => Operation::put(client, 0, &key, &value),
         7..11 => Operation {
             compares: vec![Compare {
                 key: key.clone(),
-                is: Is::ModRevision(expected),
+                is: CompareCondition::ModRevision(expected),
             }],
             ..Operation::put(client, 0, &key, &value)
         },
@@ -206,35 +215,39 @@ pub(super) fn all_keys() -> Keys {
 
 /// Everything, as one member has it.
 pub(crate) async fn read_all(
-    shared: &Shared,
+    recorder: &HistoryRecorder,
     member: &mut KvClient<Channel>,
 ) -> Result<Operation, Status> {
-    let mut operation = Operation::of(u64::MAX, shared.now_ns(), Step::Get(all_keys()));
-    let answer = carry_out(member, &operation).await?;
-    let ended_ns = shared.now_ns();
-    operation.answer = Some(Answer { ended_ns, ..answer });
+    let mut operation = Operation::of(u64::MAX, recorder.now_ns(), Step::Get(all_keys()));
+    let result = execute(member, &operation).await?;
+    let ended_ns = recorder.now_ns();
+    operation.answer = Some(OperationResponse { ended_ns, ..result });
     Ok(operation)
 }
 
 /// The last write of all.
-pub(super) async fn write_end(
-    shared: &Shared,
+pub(super) async fn final_write(
+    recorder: &HistoryRecorder,
     member: &mut KvClient<Channel>,
 ) -> Result<Operation, Status> {
-    let mut operation = Operation::put(u64::MAX, shared.now_ns(), &name(0), "end");
-    let answer = carry_out(member, &operation).await?;
-    let ended_ns = shared.now_ns();
-    operation.answer = Some(Answer { ended_ns, ..answer });
+    let mut operation = Operation::put(u64::MAX, recorder.now_ns(), &name(0), "end");
+    let result = execute(member, &operation).await?;
+    let ended_ns = recorder.now_ns();
+    operation.answer = Some(OperationResponse { ended_ns, ..result });
     Ok(operation)
 }
 
 /// The mod revision that an answer tells of a key.
-fn learned(operation: &Operation, answer: &Answer, place: usize) -> Option<i64> {
-    match (&operation.success[..], &answer.results[..]) {
-        (_, [Found::Put]) => Some(answer.revision),
-        (_, [Found::Deleted(_)]) => Some(0),
-        (_, [Found::Got(found)]) => {
-            let key = name(place);
+fn observed_mod_revision(
+    operation: &Operation,
+    result: &OperationResponse,
+    key_index: usize,
+) -> Option<i64> {
+    match (&operation.success[..], &result.results[..]) {
+        (_, [StepResult::Put]) => Some(result.revision),
+        (_, [StepResult::Deleted(_)]) => Some(0),
+        (_, [StepResult::Got(found)]) => {
+            let key = name(key_index);
             let found = found.iter().find(|kv| kv.key == key);
             Some(found.map_or(0, |kv| kv.mod_revision))
         }
@@ -247,12 +260,12 @@ fn bytes(text: &str) -> Bytes {
 }
 
 /// Sends an operation; the time of the answer is the caller's.
-async fn carry_out(
+async fn execute(
     member: &mut KvClient<Channel>,
     operation: &Operation,
-) -> Result<Answer, Status> {
+) -> Result<OperationResponse, Status> {
     let revision = |header: Option<pb::ResponseHeader>| header.map_or(0, |header| header.revision);
-    let answer = |revision, found| Answer {
+    let build_result = |revision, found| OperationResponse {
         ended_ns: 0,
         revision,
         succeeded: true,
@@ -260,12 +273,12 @@ async fn carry_out(
     };
     let step = &operation.success[0];
     if !operation.compares.is_empty() {
-        return swap(member, operation).await;
+        return compare_and_swap(member, operation).await;
     }
     Ok(match step {
         Step::Put { key, value } => {
             let response = member.put(put(key, value)).await?.into_inner();
-            answer(revision(response.header), Found::Put)
+            build_result(revision(response.header), StepResult::Put)
         }
         Step::Get(keys) => {
             let get = pb::RangeRequest {
@@ -280,7 +293,7 @@ async fn carry_out(
                 value: text(&kv.value),
                 mod_revision: kv.mod_revision,
             });
-            answer(revision(response.header), Found::Got(found.collect()))
+            build_result(revision(response.header), StepResult::Got(found.collect()))
         }
         Step::Delete(keys) => {
             let delete = pb::DeleteRangeRequest {
@@ -288,8 +301,8 @@ async fn carry_out(
                 ..Default::default()
             };
             let response = member.delete_range(delete).await?.into_inner();
-            let deleted = Found::Deleted(response.deleted);
-            answer(revision(response.header), deleted)
+            let deleted = StepResult::Deleted(response.deleted);
+            build_result(revision(response.header), deleted)
         }
     })
 }
@@ -302,9 +315,12 @@ fn put(key: &str, value: &str) -> pb::PutRequest {
     }
 }
 
-async fn swap(member: &mut KvClient<Channel>, operation: &Operation) -> Result<Answer, Status> {
+async fn compare_and_swap(
+    member: &mut KvClient<Channel>,
+    operation: &Operation,
+) -> Result<OperationResponse, Status> {
     let compares = operation.compares.iter().map(|compare| {
-        let Is::ModRevision(expected) = compare.is else {
+        let CompareCondition::ModRevision(expected) = compare.is else {
             unreachable!("revisions are compared here")
         };
         pb::Compare {
@@ -328,11 +344,11 @@ async fn swap(member: &mut KvClient<Channel>, operation: &Operation) -> Result<A
     };
     let response = member.txn(txn).await?.into_inner();
     let results = response.responses.iter().map(|part| match part.response {
-        Some(response_op::Response::ResponsePut(_)) => Found::Put,
+        Some(response_op::Response::ResponsePut(_)) => StepResult::Put,
         // Nothing else was asked for: an answer that fits no question.
-        _ => Found::Deleted(-1),
+        _ => StepResult::Deleted(-1),
     });
-    Ok(Answer {
+    Ok(OperationResponse {
         ended_ns: 0,
         revision: response.header.map_or(0, |header| header.revision),
         succeeded: response.succeeded,
@@ -345,28 +361,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pause_that_two_steps_share_counts_in_both() {
+    fn downtime_spanning_two_steps_counts_in_both() {
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
-        let mut pulse = Pulse::new(start);
-        pulse.beat(at(10));
-        pulse.beat(at(40));
-        assert_eq!(pulse.take_longest(at(60)), Duration::from_millis(30));
-        pulse.beat(at(100));
-        assert_eq!(pulse.take_longest(at(101)), Duration::from_millis(60));
-        assert_eq!(pulse.take_longest(at(300)), Duration::from_millis(200));
+        let mut downtime = DowntimeTracker::new(start);
+        downtime.on_write(at(10));
+        downtime.on_write(at(40));
+        assert_eq!(downtime.take_longest(at(60)), Duration::from_millis(30));
+        downtime.on_write(at(100));
+        assert_eq!(downtime.take_longest(at(101)), Duration::from_millis(60));
+        assert_eq!(downtime.take_longest(at(300)), Duration::from_millis(200));
     }
 
     #[test]
-    fn refusals_are_told_from_what_nobody_knows() {
-        let shared = Shared::new();
-        shared.count(Some(&Status::resource_exhausted(
+    fn rejections_are_counted_separately_from_unknown_outcomes() {
+        let recorder = HistoryRecorder::new();
+        recorder.count_error(Some(&Status::resource_exhausted(
             "etcdserver: mvcc: database space exceeded",
         )));
-        shared.count(Some(&Status::unavailable("etcdserver: request timed out")));
-        shared.count(Some(&Status::unavailable("connection closed")));
-        shared.count(None);
-        assert_eq!(shared.failed.load(Ordering::Relaxed), 1);
-        assert_eq!(shared.unknown.load(Ordering::Relaxed), 3);
+        recorder.count_error(Some(&Status::unavailable("etcdserver: request timed out")));
+        recorder.count_error(Some(&Status::unavailable("connection closed")));
+        recorder.count_error(None);
+        assert_eq!(recorder.rejected.load(Ordering::Relaxed), 1);
+        assert_eq!(recorder.unknown.load(Ordering::Relaxed), 3);
     }
 }

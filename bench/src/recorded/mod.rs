@@ -5,19 +5,19 @@
 //!   tail: one watch ──events────► log ─────┴─► judge, with what each member shows in the end
 //! ```
 
-pub(crate) mod judge;
+pub(crate) mod check;
 pub(crate) mod load;
-pub(crate) mod tail;
+pub(crate) mod write_log;
 
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb;
 
-pub(crate) use judge::judge;
-pub(crate) use load::{Manner, Shared, client, connect};
-pub(crate) use tail::Tail;
+pub(crate) use check::check;
+pub(crate) use load::{ClientConfig, HistoryRecorder, client, connect};
+pub(crate) use write_log::WriteLog;
 
 /// What the store says was written to the judged keys, in order: revision, key, value; no value for a deletion.
-pub(crate) type Written = Vec<(i64, String, String)>;
+pub(crate) type WriteHistory = Vec<(i64, String, String)>;
 
 /// A watch of all judged keys from a revision on.
 fn watch_from(revision: i64) -> pb::WatchRequest {
@@ -34,7 +34,7 @@ fn watch_from(revision: i64) -> pb::WatchRequest {
 }
 
 /// What the events of a watch say was written.
-fn rows(events: Vec<mvccpb::Event>) -> impl Iterator<Item = (i64, String, String)> {
+fn writes_from_events(events: Vec<mvccpb::Event>) -> impl Iterator<Item = (i64, String, String)> {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     events
         .into_iter()

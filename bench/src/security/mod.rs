@@ -21,8 +21,8 @@ use tonic::transport::{Channel, Endpoint};
 use self::auth_matrix::{CERTIFICATES, Doors, Table};
 use self::authority::Authority;
 use crate::cluster::free_ports;
-use quorate_sim_real::patience;
 use quorate_sim_real::process::Process;
+use quorate_sim_real::retry;
 
 /// The servers to ask.
 #[derive(Args)]
@@ -38,15 +38,15 @@ pub(crate) struct Options {
 
 /// Runs the matrix; `true` if both servers give the same answers.
 pub(crate) async fn run(options: &Options) -> Result<bool, String> {
-    let table = table_of(&options.server).await?;
-    let Some(beside) = &options.beside else {
+    let table = run_on_server(&options.server).await?;
+    let Some(baseline) = &options.beside else {
         print!("{}", auth_matrix::render(&table));
         return Ok(true);
     };
-    let measure = table_of(beside).await?;
+    let baseline_table = run_on_server(baseline).await?;
     let mut different = 0;
     let mut cells = 0;
-    for ((name, ours), (_, theirs)) in table.iter().zip(&measure) {
+    for ((name, ours), (_, theirs)) in table.iter().zip(&baseline_table) {
         for ((column, ours), (_, theirs)) in ours.iter().zip(theirs) {
             cells += 1;
             if ours != theirs {
@@ -63,10 +63,10 @@ pub(crate) async fn run(options: &Options) -> Result<bool, String> {
 }
 
 /// Starts a member with two doors and asks it.
-async fn table_of(binary: &Path) -> Result<Table, String> {
+async fn run_on_server(binary: &Path) -> Result<Table, String> {
     let fail = |error: &dyn std::fmt::Display| format!("{}: {error}", binary.display());
-    let authority = Authority::new();
-    authority.issue("server", "", &["127.0.0.1"]);
+    let ca = Authority::new();
+    ca.issue("server", "", &["127.0.0.1"]);
     let directory = TempDir::new().map_err(|error| fail(&error))?;
     let ports = free_ports(3)?;
     let (plain, secure) = (ports[0], ports[1]);
@@ -80,9 +80,9 @@ async fn table_of(binary: &Path) -> Result<Table, String> {
         ("--listen-peer-urls", peer.clone()),
         ("--initial-advertise-peer-urls", peer.clone()),
         ("--initial-cluster", format!("default={peer}")),
-        ("--cert-file", authority.path("server.pem")),
-        ("--key-file", authority.path("server.key")),
-        ("--trusted-ca-file", authority.certificate()),
+        ("--cert-file", ca.path("server.pem")),
+        ("--key-file", ca.path("server.key")),
+        ("--trusted-ca-file", ca.certificate()),
         ("--bcrypt-cost", "4".to_owned()),
     ];
     let arguments = arguments.map(|(flag, value)| [flag.to_owned(), value]);
@@ -91,34 +91,34 @@ async fn table_of(binary: &Path) -> Result<Table, String> {
     let command = vec![binary.to_string_lossy().into_owned()];
     let mut process = Process::new(command, arguments, directory.path().join("log"));
     process.start()?;
-    let asked = ask(&authority, plain, secure).await;
-    asked.map_err(|error| format!("{}\n{}", fail(&error), process.last_lines()))
+    let result = run_matrix(&ca, plain, secure).await;
+    result.map_err(|error| format!("{}\n{}", fail(&error), process.last_lines()))
 }
 
-async fn ask(authority: &Authority, plain: u16, secure: u16) -> Result<Table, String> {
+async fn run_matrix(ca: &Authority, plain: u16, secure: u16) -> Result<Table, String> {
     let plain = connect(plain).await?;
     let mut by_certificate = Vec::new();
     for name in CERTIFICATES {
-        authority.issue(name, name, &[]);
+        ca.issue(name, name, &[]);
         let info = TlsInfo {
-            trusted_ca_file: authority.certificate(),
-            cert_file: authority.path(&format!("{name}.pem")),
-            key_file: authority.path(&format!("{name}.key")),
+            trusted_ca_file: ca.certificate(),
+            cert_file: ca.path(&format!("{name}.pem")),
+            key_file: ca.path(&format!("{name}.key")),
             ..TlsInfo::default()
         };
         by_certificate.push(auth_matrix::connect_as(format!("127.0.0.1:{secure}"), &info).await?);
     }
-    let doors = Doors {
+    let listeners = Doors {
         plain,
         by_certificate,
     };
-    auth_matrix::run(doors).await
+    auth_matrix::run(listeners).await
 }
 
 /// A connection to a member that has just been started.
 async fn connect(port: u16) -> Result<Channel, String> {
     let url = format!("http://127.0.0.1:{port}");
-    patience::until("waiting for a leader", async || {
+    retry::until("waiting for a leader", async || {
         let endpoint = Endpoint::from_shared(url.clone()).map_err(|error| error.to_string())?;
         let connected = endpoint.connect().await;
         let channel = connected.map_err(|error| error.to_string())?;

@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::raftpb;
 
-use crate::apply::kv::Answer;
+use crate::apply::kv::ResponseMode;
 use crate::auth::{self, Auth, Identity};
 use crate::checkpoint::{Contents, Downgrade, Job, STORAGE_VERSION};
 use crate::error::RequestError;
@@ -29,12 +29,13 @@ use crate::request;
 use crate::response::Response;
 use crate::types::{Index, LeaseId, MemberId, Term, Time};
 
+pub use crate::compat::apply::*;
 pub use reconcile::{Correction, Reconciliation};
-pub use restore::{ReceivedImage, RecoverError};
-pub(crate) use restore::{state_of, unchecked_state_of};
+pub use restore::{ReceivedSnapshot, RecoverError};
+pub(crate) use restore::{load_state, load_state_unchecked};
 
 /// What an entry did, as far as its proposer is concerned.
-pub(crate) type Applied = Result<Response, RequestError>;
+pub(crate) type ApplyResult = Result<Response, RequestError>;
 
 /// Everything that the log builds.
 #[derive(Debug)]
@@ -46,7 +47,7 @@ pub struct State {
     /// Members.
     pub(crate) membership: Membership,
     /// Set while `membership` comes from a file of etcd and has not been reconciled.
-    pub(crate) unverified: Option<Box<reconcile::Unverified>>,
+    pub(crate) unverified: Option<Box<reconcile::UnverifiedMembership>>,
     /// The last entry that `membership` reflects, while that is lower than `index`.
     pub(crate) membership_index: Option<Index>,
     /// (member, alarm type), as etcd's `alarm` bucket holds them.
@@ -122,19 +123,19 @@ impl State {
         now: Time,
         quota_bytes: i64,
         request: &pb::InternalRaftRequest,
-        answer: Answer,
-    ) -> Result<Applied, ApplyError> {
+        response_mode: ResponseMode,
+    ) -> Result<ApplyResult, ApplyError> {
         if entry::has_plain_password(request) {
-            return Err(entry::stuck(self.index.0, entry::PLAIN_PASSWORD));
+            return Err(entry::apply_error(self.index.0, entry::PLAIN_PASSWORD));
         }
-        if let Err(refusal) = self.permit(request) {
-            return Ok(Err(refusal));
+        if let Err(error) = self.authorize(request) {
+            return Ok(Err(error));
         }
         let fits = request::fits_quota(self.store.size_bytes(), quota_cost(request), quota_bytes);
-        let dispatched = self.dispatch(now, request, answer);
+        let dispatched = self.dispatch(now, request, response_mode);
         let Some(applied) = dispatched else {
             let reason = entry::unknown_kind(request);
-            return Err(entry::stuck(self.index.0, reason));
+            return Err(entry::apply_error(self.index.0, reason));
         };
         // Members may differ in size, so being over the quota changes the answer only, never the state.
         Ok(if fits {
@@ -145,37 +146,37 @@ impl State {
     }
 
     /// Everything that can forbid a request; replicated, so that it is the same on every member.
-    fn permit(&self, request: &pb::InternalRaftRequest) -> Result<(), RequestError> {
+    fn authorize(&self, request: &pb::InternalRaftRequest) -> Result<(), RequestError> {
         let rules = self.auth.rules();
         if !rules.is_enabled() {
-            return self.refuse_by_alarm(request);
+            return self.check_alarms(request);
         }
-        let who = request.header.as_ref().map(|header| Identity {
+        let identity = request.header.as_ref().map(|header| Identity {
             user: header.username.clone(),
             revision: header.auth_revision,
         });
-        let who = who.unwrap_or_default();
-        auth::permit_admin(rules, &who, request)?;
-        self.refuse_by_alarm(request)?;
-        auth::permit(rules, &self.lessor, &who, request)
+        let identity = identity.unwrap_or_default();
+        auth::permit_admin(rules, &identity, request)?;
+        self.check_alarms(request)?;
+        auth::permit(rules, &self.lessor, &identity, request)
     }
 
     fn dispatch(
         &mut self,
         now: Time,
         request: &pb::InternalRaftRequest,
-        answer: Answer,
-    ) -> Option<Applied> {
+        response_mode: ResponseMode,
+    ) -> Option<ApplyResult> {
         let Self { store, lessor, .. } = self;
         if let Some(put) = &request.put {
             return Some(kv::put(store, lessor, put).map(Response::Put));
         }
         if let Some(txn) = &request.txn {
-            return Some(kv::txn(store, lessor, txn, answer).map(Response::Txn));
+            return Some(kv::txn(store, lessor, txn, response_mode).map(Response::Txn));
         }
         if let Some(delete) = &request.delete_range {
             return Some(
-                kv::delete_range(store, lessor, delete, answer).map(Response::DeleteRange),
+                kv::delete_range(store, lessor, delete, response_mode).map(Response::DeleteRange),
             );
         }
         if let Some(compaction) = &request.compaction {
@@ -203,7 +204,7 @@ impl State {
             .or_else(|| self.dispatch_cluster(request))
     }
 
-    fn dispatch_cluster(&mut self, request: &pb::InternalRaftRequest) -> Option<Applied> {
+    fn dispatch_cluster(&mut self, request: &pb::InternalRaftRequest) -> Option<ApplyResult> {
         if let Some(set) = &request.cluster_member_attr_set {
             let attributes = set.member_attributes.clone().unwrap_or_default();
             self.membership.set_attributes(
@@ -230,7 +231,7 @@ impl State {
         Some(Ok(Response::Done))
     }
 
-    fn grant_lease(&mut self, now: Time, grant: &pb::LeaseGrantRequest) -> Applied {
+    fn grant_lease(&mut self, now: Time, grant: &pb::LeaseGrantRequest) -> ApplyResult {
         let ttl = self.lessor.grant(now, LeaseId(grant.id), grant.ttl)?;
         let header = Some(self.header());
         Ok(Response::LeaseGrant(pb::LeaseGrantResponse {
@@ -241,7 +242,7 @@ impl State {
         }))
     }
 
-    fn revoke_lease(&mut self, id: LeaseId) -> Applied {
+    fn revoke_lease(&mut self, id: LeaseId) -> ApplyResult {
         let keys = self.lessor.revoke(id)?;
         kv::delete_leased_keys(&mut self.store, &mut self.lessor, keys);
         Ok(Response::LeaseRevoke(pb::LeaseRevokeResponse {
@@ -249,7 +250,7 @@ impl State {
         }))
     }
 
-    fn apply_alarm(&mut self, request: &pb::AlarmRequest) -> Applied {
+    fn apply_alarm(&mut self, request: &pb::AlarmRequest) -> ApplyResult {
         use pb::alarm_request::AlarmAction;
         let key = (request.member_id, request.alarm);
         let none = pb::AlarmType::None as i32;
@@ -294,7 +295,7 @@ impl State {
     }
 
     /// Alarms are replicated, so a refusal because of one is the same on every member.
-    fn refuse_by_alarm(&self, request: &pb::InternalRaftRequest) -> Result<(), RequestError> {
+    fn check_alarms(&self, request: &pb::InternalRaftRequest) -> Result<(), RequestError> {
         let writes_keys = request.put.is_some() || request.txn.is_some();
         if self.has_alarm(pb::AlarmType::Corrupt) {
             let refused = writes_keys

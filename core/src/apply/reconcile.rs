@@ -29,7 +29,7 @@ use crate::types::{Index, MemberId, Term};
 
 /// The membership records of a `db` file that cannot be trusted.
 #[derive(Clone, Debug)]
-pub(crate) struct Unverified {
+pub(crate) struct UnverifiedMembership {
     bucket: Membership,
     /// Empty if the file has none.
     conf_state: ConfState,
@@ -41,7 +41,7 @@ pub(crate) struct Unverified {
 
 /// The Raft snapshot that the log continues from.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Base {
+pub(crate) struct BaseSnapshot {
     index: Index,
     term: Term,
     /// Empty at index 0, and if it is unknown.
@@ -97,8 +97,8 @@ pub enum Correction {
 /// Rebuilds the membership of `stored` from `base` and the `entries` after it, of which those up to
 /// `commit` are known to be committed.
 pub(crate) fn reconcile(
-    stored: &Unverified,
-    base: &Base,
+    stored: &UnverifiedMembership,
+    base: &BaseSnapshot,
     entries: &[Entry],
     commit: Index,
 ) -> Result<Reconciled, RecoverError> {
@@ -119,7 +119,7 @@ pub(crate) fn reconcile(
     };
     let (applied, later) = entries.split_at(entries.partition_point(|it| it.index <= index.0));
 
-    let mut replay = Replay::new(stored, base, entries);
+    let mut replay = MembershipReplay::new(stored, base, entries);
     applied.iter().for_each(|entry| replay.apply(entry));
     let membership = replay.membership.clone();
     let is_complete = index == stored.index;
@@ -167,10 +167,10 @@ pub(crate) fn reconcile(
     })
 }
 
-impl Unverified {
+impl UnverifiedMembership {
     /// Returns `None` for a file that can be trusted: Quorate, or etcd 3.6 or newer, wrote it, and
     /// its bucket agrees with its `confState`.
-    pub(crate) fn of(contents: &Contents) -> Option<Self> {
+    pub(crate) fn from_contents(contents: &Contents) -> Option<Self> {
         let removed = contents.members_removed.clone();
         // An etcd that goes back to a checkpoint of Quorate leaves the storage version as it is.
         let cluster_version = contents.cluster_version.as_deref().and_then(major_minor);
@@ -244,7 +244,7 @@ impl Unverified {
     }
 }
 
-impl Base {
+impl BaseSnapshot {
     /// A snapshot of which only the WAL record is known.
     pub(crate) fn new(index: Index, term: Term, conf_state: &ConfState) -> Self {
         Self {
@@ -256,7 +256,7 @@ impl Base {
     }
 
     /// The snapshot in a `.snap` file, or in a leader's message.
-    pub(crate) fn of(snapshot: &Snapshot) -> Self {
+    pub(crate) fn from_snapshot(snapshot: &Snapshot) -> Self {
         let metadata = &snapshot.metadata;
         let (index, term) = (Index(metadata.index), Term(metadata.term));
         Self {
@@ -267,18 +267,18 @@ impl Base {
 }
 
 /// Applies entries to a membership with the outcome that they had in etcd.
-struct Replay<'a> {
-    stored: &'a Unverified,
+struct MembershipReplay<'a> {
+    stored: &'a UnverifiedMembership,
     membership: Membership,
     /// Learners that etcd lists as voters, because `member update` clears the flag. Raft still
     /// counts them as learners, and etcd rejects their promotion.
     unpromotable: BTreeSet<MemberId>,
 }
 
-impl<'a> Replay<'a> {
+impl<'a> MembershipReplay<'a> {
     /// Raft's configuration decides who is a member and who votes. The stores only supply
     /// addresses.
-    fn new(stored: &'a Unverified, base: &Base, entries: &[Entry]) -> Self {
+    fn new(stored: &'a UnverifiedMembership, base: &BaseSnapshot, entries: &[Entry]) -> Self {
         let listed = base.store.as_ref().map_or(&[][..], |store| &store.members);
         let ConfState {
             voters, learners, ..
@@ -341,7 +341,7 @@ impl State {
     /// Replaces an unverified membership with the reconciled one. Returns `None` if there is none.
     pub(crate) fn reconcile(
         &mut self,
-        base: &Base,
+        base: &BaseSnapshot,
         entries: &[Entry],
         commit: Index,
     ) -> Result<Option<Reconciliation>, RecoverError> {
@@ -376,7 +376,7 @@ impl State {
 
 impl fmt::Display for Correction {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (id, what) = match self {
+        let (id, description) = match self {
             Self::Voter(id) => (id, "is a voter, but was recorded as a learner"),
             Self::Learner(id) => (id, "is a learner, but was recorded as a voter"),
             Self::Zombie(id) => (id, "is not in the cluster, but was recorded as a member"),
@@ -387,7 +387,7 @@ impl fmt::Display for Correction {
                 return write!(f, "member {:x} has moved to {}", id.0, urls.join(","));
             }
         };
-        write!(f, "member {:x} {what}", id.0)
+        write!(f, "member {:x} {description}", id.0)
     }
 }
 
@@ -424,8 +424,8 @@ fn corrections(bucket: &Membership, actual: &Membership) -> Vec<Correction> {
 
 /// A membership in which no current member counts as removed.
 fn with_removed(members: Vec<MemberRecord>, removed: impl Iterator<Item = MemberId>) -> Membership {
-    let is_gone = |id: &MemberId| members.iter().all(|member| member.id != *id);
-    let removed = removed.filter(is_gone).collect();
+    let is_former_member = |id: &MemberId| members.iter().all(|member| member.id != *id);
+    let removed = removed.filter(is_former_member).collect();
     Membership::restore(members, removed)
 }
 

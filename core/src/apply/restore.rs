@@ -3,14 +3,14 @@
 use quorate_proto::{ETCD_VERSION, raftpb};
 
 use super::State;
-use super::reconcile::{Base, Reconciliation, Unverified};
+use super::reconcile::{BaseSnapshot, Reconciliation, UnverifiedMembership};
 use crate::auth::Auth;
 use crate::checkpoint::{self, Contents, DATABASE, Install, Loaded};
 use crate::disk::Content;
 use crate::lease::{self, Lessor};
 use crate::member::Membership;
 use crate::member::version::major_minor;
-use crate::mvcc::{Source, Store};
+use crate::mvcc::{BackingFile, Store};
 use crate::types::{Index, MemberId};
 
 /// Why a member cannot begin from what its disk holds.
@@ -18,7 +18,7 @@ use crate::types::{Index, MemberId};
 pub enum RecoverError {
     /// The checkpoint is not readable.
     #[error("snap/db: {0}")]
-    Image(#[from] checkpoint::ImageError),
+    Image(#[from] checkpoint::DatabaseError),
     /// The checkpoint's rows do not make a store.
     #[error("snap/db: {0}")]
     Rows(String),
@@ -36,7 +36,7 @@ pub enum RecoverError {
 
 /// An image that came from the leader: durable under a name of its own, and read.
 #[derive(Debug)]
-pub struct ReceivedImage {
+pub struct ReceivedSnapshot {
     pub(crate) state: State,
     pub(crate) install: Install,
     /// Whether reconciliation changed the membership, so that a checkpoint should replace the file.
@@ -44,16 +44,16 @@ pub struct ReceivedImage {
     path: String,
 }
 
-impl ReceivedImage {
+impl ReceivedSnapshot {
     /// Reads the image that lies at `path`. Takes a while for a large one: not for the thread that drives the node.
     pub fn load(
         path: String,
-        mut image: Content,
+        mut file: Content,
         lease: lease::Config,
     ) -> Result<Self, RecoverError> {
-        let loaded = load(&mut image)?;
+        let loaded = load(&mut file)?;
         let install = Install::new(path.clone(), &loaded.contents);
-        let state = restore(loaded, image, lease)?;
+        let state = restore(loaded, file, lease)?;
         Ok(Self {
             state,
             install,
@@ -80,7 +80,7 @@ impl ReceivedImage {
         }) else {
             return Ok(None);
         };
-        let report = state.reconcile(&Base::of(snapshot), &[], state.index)?;
+        let report = state.reconcile(&BaseSnapshot::from_snapshot(snapshot), &[], state.index)?;
         self.is_stale = report.as_ref().is_some_and(|report| report.is_file_stale);
         // The file is installed unchanged, so a restart reconciles it again from this `.snap` file.
         let contents = Contents {
@@ -103,33 +103,29 @@ impl ReceivedImage {
 }
 
 /// The state that this image holds.
-pub(crate) fn state_of(mut image: Content, lease: lease::Config) -> Result<State, RecoverError> {
-    restore(load(&mut image)?, image, lease)
+pub(crate) fn load_state(mut file: Content, lease: lease::Config) -> Result<State, RecoverError> {
+    restore(load(&mut file)?, file, lease)
 }
 
 /// The same for who has the seal of the image checked meanwhile.
-pub(crate) fn unchecked_state_of(
-    image: Content,
+pub(crate) fn load_state_unchecked(
+    file: Content,
     lease: lease::Config,
 ) -> Result<State, RecoverError> {
-    let loaded = checkpoint::load_unchecked(image.bytes().clone())?;
-    restore(loaded, image, lease)
+    let loaded = checkpoint::load_unchecked(file.bytes().clone())?;
+    restore(loaded, file, lease)
 }
 
 /// Reads an image but for its rows.
-fn load(image: &mut Content) -> Result<Loaded, RecoverError> {
-    let bytes = image.bytes().clone();
-    Ok(checkpoint::load_noting(bytes, |bytes| {
-        image.on_read(bytes)
+fn load(file: &mut Content) -> Result<Loaded, RecoverError> {
+    let bytes = file.bytes().clone();
+    Ok(checkpoint::load_with_progress(bytes, |bytes| {
+        file.on_read(bytes)
     })?)
 }
 
 /// The state that an image holds.
-fn restore(
-    loaded: Loaded,
-    mut image: Content,
-    lease: lease::Config,
-) -> Result<State, RecoverError> {
+fn restore(loaded: Loaded, mut file: Content, lease: lease::Config) -> Result<State, RecoverError> {
     let Loaded { contents, rows } = loaded;
     let cluster = contents.cluster_version.as_deref();
     if cluster.and_then(major_minor) > major_minor(ETCD_VERSION) {
@@ -138,11 +134,11 @@ fn restore(
             cluster.unwrap_or_default()
         )));
     }
-    let unverified = Unverified::of(&contents).map(Box::new);
-    let source = Source::new(DATABASE, Some(image.clone()));
+    let unverified = UnverifiedMembership::from_contents(&contents).map(Box::new);
+    let source = BackingFile::new(DATABASE, Some(file.clone()));
     let rows = rows.inspect(|row| {
         let bytes = row.as_ref().map_or(0, |row| row.key_value.len());
-        image.on_read(bytes);
+        file.on_read(bytes);
     });
     let (store, attachments) = Store::restore_from(
         &source,

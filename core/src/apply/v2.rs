@@ -43,7 +43,7 @@ struct V3Publication {
 impl State {
     /// Applies an entry that [`super::entry::read`] skips. Returns the member that it publishes.
     pub(crate) fn apply_v2(&mut self, entry: &Bytes) -> Option<MemberId> {
-        let request = put(entry)?;
+        let request = decode_put(entry)?;
         if request.path == "/0/version" && major_minor(&request.value).is_some() {
             self.cluster_version = Some(request.value);
             return None;
@@ -54,7 +54,7 @@ impl State {
 
 /// Applies a normal entry if it publishes a member's attributes, in either format.
 pub(crate) fn apply_publication(membership: &mut Membership, entry: &Bytes) {
-    if let Some(request) = put(entry) {
+    if let Some(request) = decode_put(entry) {
         set_attributes(membership, &request);
     } else if let Ok(V3Publication { set: Some(set) }) = V3Publication::decode(entry.clone()) {
         let attributes = set.member_attributes.unwrap_or_default();
@@ -64,8 +64,8 @@ pub(crate) fn apply_publication(membership: &mut Membership, entry: &Bytes) {
 }
 
 /// The entry that publishes a member's attributes in a cluster with etcd 3.4 members.
-pub(crate) fn publication(request_id: u64, member: &MemberRecord) -> Bytes {
-    let json = to_go_json(&Attributes::of(member));
+pub(crate) fn encode_publication(request_id: u64, member: &MemberRecord) -> Bytes {
+    let json = to_go_json(&Attributes::from_member(member));
     let request = Request {
         id: request_id,
         method: "PUT".to_owned(),
@@ -76,7 +76,7 @@ pub(crate) fn publication(request_id: u64, member: &MemberRecord) -> Bytes {
     request.encode_to_vec().into()
 }
 
-fn put(entry: &Bytes) -> Option<Request> {
+fn decode_put(entry: &Bytes) -> Option<Request> {
     let request = Request::decode(entry.clone()).ok()?;
     (request.method == "PUT").then_some(request)
 }

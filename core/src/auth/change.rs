@@ -40,20 +40,20 @@ impl Auth {
         header: pb::ResponseHeader,
         request: &pb::InternalRaftRequest,
     ) -> Outcome {
-        if let Some(asked) = self.answer(index, header, request) {
-            return Some(asked);
+        if let Some(result) = self.apply_query(index, header, request) {
+            return Some(result);
         }
         let mut rules = (*self.rules).clone();
         let changed = rules.change(request)?;
         if changed == Ok(Changed::Yes) {
             self.publish(rules);
-            self.note_tokens(request);
+            self.queue_token_changes(request);
         }
         Some(changed.map(|_| Response::AuthChanged(header)))
     }
 
     /// What changes no rule.
-    fn answer(
+    fn apply_query(
         &mut self,
         index: Index,
         header: pb::ResponseHeader,
@@ -96,7 +96,7 @@ impl Auth {
                 .get(get.role.as_bytes())
                 .ok_or(RequestError::RoleNotFound);
             return Some(role.map(|role| {
-                let perm = shown_permissions(role);
+                let perm = reported_permissions(role);
                 Response::RoleGet(pb::AuthRoleGetResponse { header, perm })
             }));
         }
@@ -130,7 +130,7 @@ impl Auth {
         let token = format!("{}.{}", request.simple_token, index.0.saturating_sub(1));
         // Members that sign their tokens send nothing random, and the rest must not be guessable.
         if !request.simple_token.is_empty() {
-            self.tokens.push(TokenChange::Assigned {
+            self.token_changes.push(TokenChange::Assigned {
                 token: token.clone(),
                 user: request.name.clone(),
             });
@@ -138,7 +138,7 @@ impl Auth {
         Ok(token)
     }
 
-    fn note_tokens(&mut self, request: &pb::InternalRaftRequest) {
+    fn queue_token_changes(&mut self, request: &pb::InternalRaftRequest) {
         let change = if let Some(delete) = &request.auth_user_delete {
             TokenChange::UserChanged(delete.name.clone())
         } else if let Some(change) = &request.auth_user_change_password {
@@ -148,7 +148,7 @@ impl Auth {
         } else {
             return;
         };
-        self.tokens.push(change);
+        self.token_changes.push(change);
     }
 }
 
@@ -264,7 +264,7 @@ impl Rules {
             ..User::default()
         };
         if !is_without_password(&user) {
-            user.password = hash(&add.hashed_password)?;
+            user.password = decode_password_hash(&add.hashed_password)?;
         }
         self.put_user(user);
         Ok(Changed::Yes)
@@ -288,7 +288,7 @@ impl Rules {
         user.password = if is_without_password(&user) {
             Bytes::new()
         } else {
-            hash(&change.hashed_password)?
+            decode_password_hash(&change.hashed_password)?
         };
         self.put_user(user);
         Ok(Changed::Yes)
@@ -302,7 +302,7 @@ impl Rules {
         }
         let Err(at) = user
             .roles
-            .binary_search_by(|known| known.as_str().cmp(role))
+            .binary_search_by(|existing| existing.as_str().cmp(role))
         else {
             return Ok(Changed::No);
         };
@@ -317,7 +317,7 @@ impl Rules {
         }
         let mut user = self.existing_user(name)?;
         let before = user.roles.len();
-        user.roles.retain(|known| known != role);
+        user.roles.retain(|existing| existing != role);
         if user.roles.len() == before {
             return Err(RequestError::RoleNotGranted);
         }
@@ -348,7 +348,7 @@ impl Rules {
             .remove(name.as_bytes())
             .ok_or(RequestError::RoleNotFound)?;
         for mut user in self.users_with(name.as_bytes()) {
-            user.roles.retain(|known| known != name);
+            user.roles.retain(|existing| existing != name);
             self.put_user(user);
         }
         Ok(Changed::Yes)
@@ -358,28 +358,30 @@ impl Rules {
         &mut self,
         grant: &pb::AuthRoleGrantPermissionRequest,
     ) -> Result<Changed, RequestError> {
-        let wanted = grant
+        let requested = grant
             .perm
             .as_ref()
             .ok_or(RequestError::PermissionNotGiven)?;
-        if !ranges::is_valid(&wanted.key, &wanted.range_end) {
+        if !ranges::is_valid(&requested.key, &requested.range_end) {
             return Err(RequestError::InvalidAuthMgmt);
         }
         let mut role = self.existing_role(&grant.name)?;
         let permissions = &mut role.key_permission;
         // etcd looks at the first permission with this key only: another one with this key is added again.
-        let first = permissions.partition_point(|known| known.key < wanted.key);
+        let first = permissions.partition_point(|existing| existing.key < requested.key);
         match permissions.get_mut(first) {
-            Some(known) if known.key == wanted.key && known.range_end == wanted.range_end => {
-                known.perm_type = wanted.perm_type;
+            Some(existing)
+                if existing.key == requested.key && existing.range_end == requested.range_end =>
+            {
+                existing.perm_type = requested.perm_type;
             }
             _ => {
-                let after = permissions.partition_point(|known| known.key <= wanted.key);
+                let after = permissions.partition_point(|existing| existing.key <= requested.key);
                 // A slice of a replayed entry would keep its whole WAL segment mapped forever.
                 let permission = Permission {
-                    perm_type: wanted.perm_type,
-                    key: Bytes::copy_from_slice(&wanted.key),
-                    range_end: Bytes::copy_from_slice(&wanted.range_end),
+                    perm_type: requested.perm_type,
+                    key: Bytes::copy_from_slice(&requested.key),
+                    range_end: Bytes::copy_from_slice(&requested.range_end),
                 };
                 permissions.insert(after, permission);
             }
@@ -394,8 +396,9 @@ impl Rules {
     ) -> Result<Changed, RequestError> {
         let mut role = self.existing_role(&revoke.role)?;
         let before = role.key_permission.len();
-        role.key_permission
-            .retain(|known| known.key != revoke.key || known.range_end != revoke.range_end);
+        role.key_permission.retain(|existing| {
+            existing.key != revoke.key || existing.range_end != revoke.range_end
+        });
         if role.key_permission.len() == before {
             return Err(RequestError::PermissionNotGranted);
         }
@@ -411,19 +414,19 @@ pub(super) fn is_without_password(user: &User) -> bool {
 
 /// The hash that the proposer has made. It may be a client's own work, so that it is read as Go reads base64: line
 /// breaks may stand anywhere. Members that read it differently would have different auth revisions from then on.
-fn hash(base64: &str) -> Result<Bytes, RequestError> {
-    let letters: Vec<u8> = base64
+fn decode_password_hash(base64: &str) -> Result<Bytes, RequestError> {
+    let chars: Vec<u8> = base64
         .bytes()
-        .filter(|letter| !matches!(letter, b'\r' | b'\n'))
+        .filter(|byte| !matches!(byte, b'\r' | b'\n'))
         .collect();
     BASE64
-        .decode(letters)
+        .decode(chars)
         .map(Bytes::from)
         .map_err(|_| RequestError::Other(NO_PASSWORD_USER.into()))
 }
 
 /// The role root allows everything, whatever is stored with it.
-fn shown_permissions(role: &Role) -> Vec<Permission> {
+fn reported_permissions(role: &Role) -> Vec<Permission> {
     if role.name != ROOT {
         return role.key_permission.clone();
     }

@@ -61,7 +61,7 @@ pub struct Auth {
     rules: Arc<Rules>,
     shared: Arc<Shared>,
     /// What the last entries mean for tokens, until it is taken.
-    tokens: Vec<TokenChange>,
+    token_changes: Vec<TokenChange>,
     /// Whether the present rules were checked: they never change.
     is_checked: Cell<bool>,
 }
@@ -89,7 +89,7 @@ impl Auth {
                 rules: RwLock::new(Arc::clone(&rules)),
             }),
             rules,
-            tokens: Vec::new(),
+            token_changes: Vec::new(),
             is_checked: Cell::new(false),
         }
     }
@@ -118,12 +118,12 @@ impl Auth {
 
     /// What the entries applied since the last call mean for tokens, in order.
     pub fn take_token_changes(&mut self) -> Vec<TokenChange> {
-        std::mem::take(&mut self.tokens)
+        std::mem::take(&mut self.token_changes)
     }
 
     /// The header of a proposal of the member itself. What ends a lease acts as root, as etcd does it: the keys of the
     /// lease may be any user's.
-    pub(crate) fn own_header(&self, id: u64, as_root: bool) -> pb::RequestHeader {
+    pub(crate) fn internal_request_header(&self, id: u64, as_root: bool) -> pb::RequestHeader {
         if as_root && self.rules.is_enabled() {
             return pb::RequestHeader {
                 id,

@@ -12,7 +12,7 @@ use crate::types::LeaseId;
 /// The check of an entry that only an administrator may make. It comes before all others.
 pub(crate) fn permit_admin(
     rules: &Rules,
-    who: &Identity,
+    identity: &Identity,
     request: &pb::InternalRaftRequest,
 ) -> Result<(), RequestError> {
     let needs_admin = request.auth_enable.is_some()
@@ -29,7 +29,7 @@ pub(crate) fn permit_admin(
         || request.auth_user_list.is_some()
         || request.auth_role_list.is_some();
     if needs_admin {
-        rules.permit_admin(who)
+        rules.permit_admin(identity)
     } else {
         Ok(())
     }
@@ -39,31 +39,35 @@ pub(crate) fn permit_admin(
 pub(crate) fn permit(
     rules: &Rules,
     lessor: &Lessor,
-    who: &Identity,
+    identity: &Identity,
     request: &pb::InternalRaftRequest,
 ) -> Result<(), RequestError> {
-    let asking = Asking { rules, lessor, who };
+    let authorizer = Authorizer {
+        rules,
+        lessor,
+        identity,
+    };
     if let Some(put) = &request.put {
-        asking.put(put)
+        authorizer.put(put)
     } else if let Some(delete) = &request.delete_range {
-        asking.delete(delete)?;
-        asking.read_previous(delete)
+        authorizer.delete(delete)?;
+        authorizer.read_previous(delete)
     } else if let Some(txn) = &request.txn {
-        asking.txn(txn)
+        authorizer.txn(txn)
     } else if let Some(revoke) = &request.lease_revoke {
-        asking.lease(LeaseId(revoke.id), Access::Write)
+        authorizer.lease(LeaseId(revoke.id), Access::Write)
     } else if let Some(get) = &request.auth_user_get {
-        let is_own = get.name == who.user;
+        let is_self = get.name == identity.user;
         rules
-            .permit_admin(who)
-            .or_else(|error| if is_own { Ok(()) } else { Err(error) })
+            .permit_admin(identity)
+            .or_else(|error| if is_self { Ok(()) } else { Err(error) })
     } else if let Some(get) = &request.auth_role_get {
-        let has = rules
-            .user(&who.user)
+        let holds_role = rules
+            .user(&identity.user)
             .is_some_and(|user| has_role(user, &get.role));
         rules
-            .permit_admin(who)
-            .or_else(|error| if has { Ok(()) } else { Err(error) })
+            .permit_admin(identity)
+            .or_else(|error| if holds_role { Ok(()) } else { Err(error) })
     } else {
         Ok(())
     }
@@ -72,22 +76,22 @@ pub(crate) fn permit(
 /// The check of a transaction that does not go through the log, since it only reads.
 pub fn permit_read_txn(
     rules: &Rules,
-    who: &Identity,
+    identity: &Identity,
     txn: &pb::TxnRequest,
 ) -> Result<(), RequestError> {
     let lessor = Lessor::default();
-    let asking = Asking {
+    let authorizer = Authorizer {
         rules,
         lessor: &lessor,
-        who,
+        identity,
     };
-    asking.txn(txn)
+    authorizer.txn(txn)
 }
 
 /// The check of a watch. Without a key it begins at the smallest one.
 pub fn permit_watch(
     rules: &Rules,
-    who: &Identity,
+    identity: &Identity,
     create: &pb::WatchCreateRequest,
 ) -> Result<(), RequestError> {
     let key = if create.key.is_empty() {
@@ -95,7 +99,7 @@ pub fn permit_watch(
     } else {
         &create.key[..]
     };
-    rules.permit_range(who, key, &create.range_end)
+    rules.permit_range(identity, key, &create.range_end)
 }
 
 /// The check of a call that shows or touches leases without the log; no lease means all of them. Administrators
@@ -103,47 +107,53 @@ pub fn permit_watch(
 pub(crate) fn permit_lease(
     rules: &Rules,
     lessor: &Lessor,
-    who: &Identity,
+    identity: &Identity,
     lease: Option<LeaseId>,
     writes: bool,
 ) -> Result<(), RequestError> {
     let access = if writes { Access::Write } else { Access::Read };
-    let asking = Asking { rules, lessor, who };
+    let authorizer = Authorizer {
+        rules,
+        lessor,
+        identity,
+    };
     match lease {
-        Some(lease) => asking.lease(lease, access),
+        Some(lease) => authorizer.lease(lease, access),
         None => lessor
             .leases()
             .into_iter()
-            .try_for_each(|lease| asking.lease(lease, access)),
+            .try_for_each(|lease| authorizer.lease(lease, access)),
     }
 }
 
-struct Asking<'a> {
+struct Authorizer<'a> {
     rules: &'a Rules,
     lessor: &'a Lessor,
-    who: &'a Identity,
+    identity: &'a Identity,
 }
 
-impl Asking<'_> {
+impl Authorizer<'_> {
     /// A lease that holds keys which the user may not write cannot be revoked by it: then it may not add one either.
     fn put(&self, put: &pb::PutRequest) -> Result<(), RequestError> {
-        self.rules.permit(self.who, &put.key, &[], Access::Write)?;
+        self.rules
+            .permit(self.identity, &put.key, &[], Access::Write)?;
         self.lease(LeaseId(put.lease), Access::Write)?;
         if put.prev_kv {
-            self.rules.permit(self.who, &put.key, &[], Access::Read)?;
+            self.rules
+                .permit(self.identity, &put.key, &[], Access::Read)?;
         }
         Ok(())
     }
 
     fn delete(&self, delete: &pb::DeleteRangeRequest) -> Result<(), RequestError> {
         self.rules
-            .permit(self.who, &delete.key, &delete.range_end, Access::Write)
+            .permit(self.identity, &delete.key, &delete.range_end, Access::Write)
     }
 
     fn read_previous(&self, delete: &pb::DeleteRangeRequest) -> Result<(), RequestError> {
         if delete.prev_kv {
             self.rules
-                .permit(self.who, &delete.key, &delete.range_end, Access::Read)?;
+                .permit(self.identity, &delete.key, &delete.range_end, Access::Read)?;
         }
         Ok(())
     }
@@ -151,14 +161,18 @@ impl Asking<'_> {
     /// Both lists, whichever will be run: the answer must not tell which keys exist.
     fn txn(&self, txn: &pb::TxnRequest) -> Result<(), RequestError> {
         for compare in &txn.compare {
-            self.rules
-                .permit(self.who, &compare.key, &compare.range_end, Access::Read)?;
+            self.rules.permit(
+                self.identity,
+                &compare.key,
+                &compare.range_end,
+                Access::Read,
+            )?;
         }
         for operation in txn.success.iter().chain(&txn.failure) {
             match &operation.request {
                 Some(Request::RequestRange(range)) => {
                     self.rules
-                        .permit(self.who, &range.key, &range.range_end, Access::Read)?;
+                        .permit(self.identity, &range.key, &range.range_end, Access::Read)?;
                 }
                 Some(Request::RequestPut(put)) => self.put(put)?,
                 Some(Request::RequestDeleteRange(delete)) => {
@@ -173,11 +187,11 @@ impl Asking<'_> {
     }
 
     fn lease(&self, lease: LeaseId, access: Access) -> Result<(), RequestError> {
-        if self.rules.permit_admin(self.who).is_ok() {
+        if self.rules.permit_admin(self.identity).is_ok() {
             return Ok(());
         }
         self.lessor
             .keys(lease)
-            .try_for_each(|key| self.rules.permit(self.who, key, &[], access))
+            .try_for_each(|key| self.rules.permit(self.identity, key, &[], access))
     }
 }

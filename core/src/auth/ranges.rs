@@ -13,14 +13,14 @@ const NO_END: &[u8] = b"\0";
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum End {
     Before(Bytes),
-    Never,
+    Unbounded,
 }
 
 /// Ascending ranges that neither overlap nor touch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Ranges(Vec<(Bytes, End)>);
+pub(super) struct KeyRanges(Vec<(Bytes, End)>);
 
-impl Ranges {
+impl KeyRanges {
     /// The union of what permissions cover, whatever they permit.
     pub(super) fn union<'a>(permissions: impl Iterator<Item = &'a Permission>) -> Self {
         let mut ranges: Vec<_> = permissions.filter_map(range_of).collect();
@@ -41,13 +41,13 @@ impl Ranges {
 
     /// Whether all keys of a request are covered; no end means the single key. A range that ends before it begins
     /// holds no key at all: as in etcd, its first key decides.
-    pub(super) fn cover(&self, key: &[u8], range_end: &[u8]) -> bool {
+    pub(super) fn covers(&self, key: &[u8], range_end: &[u8]) -> bool {
         let after = self.0.partition_point(|(begin, _)| begin[..] <= *key);
         let Some((_, end)) = after.checked_sub(1).map(|at| &self.0[at]) else {
             return false;
         };
         match end {
-            End::Never => true,
+            End::Unbounded => true,
             End::Before(end) if end[..] <= *key => false,
             End::Before(_) if range_end == NO_END => false,
             End::Before(end) => range_end <= &end[..],
@@ -59,7 +59,7 @@ impl Ranges {
 fn reaches(end: &End, begin: &Bytes) -> bool {
     match end {
         End::Before(end) => begin <= end,
-        End::Never => true,
+        End::Unbounded => true,
     }
 }
 
@@ -71,7 +71,7 @@ fn range_of(permission: &Permission) -> Option<(Bytes, End)> {
     }
     let end = match &range_end[..] {
         b"" => End::Before([key, NO_END].concat().into()),
-        NO_END => End::Never,
+        NO_END => End::Unbounded,
         _ => End::Before(range_end.clone()),
     };
     (!matches!(&end, End::Before(end) if end <= key)).then(|| (key.clone(), end))

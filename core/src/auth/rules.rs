@@ -8,7 +8,7 @@ use quorate_proto::authpb::permission::Type;
 use quorate_proto::authpb::{Permission, Role, User};
 
 use super::ROOT;
-use super::ranges::Ranges;
+use super::ranges::KeyRanges;
 use crate::checkpoint::AuthContents;
 use crate::error::RequestError;
 use crate::museum::{self, Bug};
@@ -36,8 +36,8 @@ pub struct Rules {
 #[derive(Debug, PartialEq)]
 pub(super) struct Account {
     pub(super) user: User,
-    reads: Ranges,
-    writes: Ranges,
+    reads: KeyRanges,
+    writes: KeyRanges,
 }
 
 /// What a request does to keys.
@@ -103,27 +103,31 @@ impl Rules {
 
     /// Whether the role would keep more than it is granted: it has the range with another type, behind another permission
     /// with the same key. etcd does not find it there and adds a second one, and so must every member of a cluster.
-    pub fn outlasts(&self, role: &str, granted: &Permission) -> bool {
+    pub fn grant_leaves_stale_permission(&self, role: &str, granted: &Permission) -> bool {
         let Some(role) = self.roles.get(role.as_bytes()) else {
             return false;
         };
         let permissions = role.key_permission.iter();
-        let mut unseen = permissions.filter(|known| known.key == granted.key).skip(1);
+        let mut after_first = permissions
+            .filter(|existing| existing.key == granted.key)
+            .skip(1);
         granted.perm_type != Type::Readwrite as i32
-            && unseen.any(|known| {
-                known.range_end == granted.range_end && known.perm_type != granted.perm_type
+            && after_first.any(|existing| {
+                existing.range_end == granted.range_end && existing.perm_type != granted.perm_type
             })
     }
 
     /// Whether the user may administer.
-    pub fn permit_admin(&self, who: &Identity) -> Result<(), RequestError> {
+    pub fn permit_admin(&self, identity: &Identity) -> Result<(), RequestError> {
         if !self.is_enabled() {
             return Ok(());
         }
-        if who.user.is_empty() {
+        if identity.user.is_empty() {
             return Err(RequestError::UserEmpty);
         }
-        let user = self.user(&who.user).ok_or(RequestError::UserNotFound)?;
+        let user = self
+            .user(&identity.user)
+            .ok_or(RequestError::UserNotFound)?;
         if has_role(user, ROOT) {
             Ok(())
         } else {
@@ -134,16 +138,16 @@ impl Rules {
     /// Whether the user may read a range; no end means the single key.
     pub fn permit_range(
         &self,
-        who: &Identity,
+        identity: &Identity,
         key: &[u8],
         range_end: &[u8],
     ) -> Result<(), RequestError> {
-        self.permit(who, key, range_end, Access::Read)
+        self.permit(identity, key, range_end, Access::Read)
     }
 
     pub(super) fn permit(
         &self,
-        who: &Identity,
+        identity: &Identity,
         key: &[u8],
         range_end: &[u8],
         access: Access,
@@ -151,21 +155,21 @@ impl Rules {
         if !self.is_enabled() {
             return Ok(());
         }
-        if who.revision == 0 {
+        if identity.revision == 0 {
             return Err(RequestError::UserEmpty);
         }
-        if who.revision < self.revision {
+        if identity.revision < self.revision {
             return Err(RequestError::AuthOldRevision);
         }
         let account = self
             .users
-            .get(who.user.as_bytes())
+            .get(identity.user.as_bytes())
             .ok_or(RequestError::PermissionDenied)?;
         let ranges = match access {
             Access::Read => &account.reads,
             Access::Write => &account.writes,
         };
-        if has_role(&account.user, ROOT) || ranges.cover(key, range_end) {
+        if has_role(&account.user, ROOT) || ranges.covers(key, range_end) {
             Ok(())
         } else {
             Err(RequestError::PermissionDenied)
@@ -189,10 +193,10 @@ impl Rules {
     }
 
     pub(super) fn users_with(&self, role: &[u8]) -> Vec<User> {
-        let has = |user: &User| user.roles.iter().any(|name| name.as_bytes() == role);
+        let holds_role = |user: &User| user.roles.iter().any(|name| name.as_bytes() == role);
         self.users
             .values()
-            .filter(|account| has(&account.user))
+            .filter(|account| holds_role(&account.user))
             .map(|account| account.user.clone())
             .collect()
     }
@@ -226,11 +230,12 @@ impl Account {
             .flat_map(|role| &role.key_permission)
             .collect();
         let allows = |wanted: Type| {
-            let fits = move |permission: &&&Permission| match Type::try_from(permission.perm_type) {
-                Ok(kind) => kind == wanted || kind == Type::Readwrite,
-                Err(_) => false,
-            };
-            Ranges::union(permissions.iter().filter(fits).copied())
+            let matches_type =
+                move |permission: &&&Permission| match Type::try_from(permission.perm_type) {
+                    Ok(kind) => kind == wanted || kind == Type::Readwrite,
+                    Err(_) => false,
+                };
+            KeyRanges::union(permissions.iter().filter(matches_type).copied())
         };
         Self {
             reads: allows(Type::Read),

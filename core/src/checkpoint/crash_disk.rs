@@ -35,9 +35,9 @@ pub(super) struct CrashDisk(Rc<RefCell<State>>);
 struct State {
     files: Vec<File>,
     names: BTreeMap<String, usize>,
-    names_synced: BTreeMap<String, usize>,
+    synced_names: BTreeMap<String, usize>,
     /// Operations until the power is lost.
-    power: Option<usize>,
+    operations_left: Option<usize>,
 }
 
 #[derive(Clone, Default)]
@@ -69,7 +69,7 @@ pub(super) const LOSSES: [Loss; 5] = [
 impl CrashDisk {
     /// Lets so many operations succeed; all later ones fail.
     pub(super) fn cut_power_after(&self, operations: usize) {
-        self.0.borrow_mut().power = Some(operations);
+        self.0.borrow_mut().operations_left = Some(operations);
     }
 
     fn step(
@@ -78,7 +78,7 @@ impl CrashDisk {
         path: &str,
     ) -> Result<std::cell::RefMut<'_, State>, DiskError> {
         let mut state = self.0.borrow_mut();
-        match &mut state.power {
+        match &mut state.operations_left {
             Some(0) => return Err(error(operation, path, DiskErrorKind::Failed)),
             Some(left) => *left -= 1,
             None => {}
@@ -87,7 +87,7 @@ impl CrashDisk {
     }
 
     /// What is there after a power loss.
-    pub(super) fn after(&self, loss: Loss) -> Self {
+    pub(super) fn after_power_loss(&self, loss: Loss) -> Self {
         let state = self.0.borrow();
         let files = state.files.iter().map(|file| {
             let mut bytes = match loss {
@@ -109,14 +109,14 @@ impl CrashDisk {
         });
         let files = files.collect();
         let names = match loss {
-            Loss::Everything | Loss::NamesOnly => state.names_synced.clone(),
+            Loss::Everything | Loss::NamesOnly => state.synced_names.clone(),
             Loss::Nothing | Loss::BytesOnly | Loss::OddSectors => state.names.clone(),
         };
         Self(Rc::new(RefCell::new(State {
             files,
-            names_synced: names.clone(),
+            synced_names: names.clone(),
             names,
-            power: None,
+            operations_left: None,
         })))
     }
 
@@ -128,7 +128,7 @@ impl CrashDisk {
             .map(|file| Bytes::copy_from_slice(&state.files[*file].bytes))
     }
 
-    pub(super) fn snaps(&self) -> Vec<String> {
+    pub(super) fn snap_files(&self) -> Vec<String> {
         let names = self.list(DIRECTORY).unwrap();
         names
             .into_iter()
@@ -203,7 +203,7 @@ impl Disk for CrashDisk {
 
     fn sync_directory(&mut self, directory: &str) -> Result<(), DiskError> {
         let mut state = self.step("sync", directory)?;
-        state.names_synced = state.names.clone();
+        state.synced_names = state.names.clone();
         Ok(())
     }
 }

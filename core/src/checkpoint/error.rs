@@ -2,7 +2,7 @@
 
 /// What is wrong with an image; a member that meets one does not start.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ImageError {
+pub enum DatabaseError {
     /// The bytes are not what any writer of such images writes.
     #[error(
         "database file is damaged: page {page}, offset {offset}{}: {problem}",
@@ -33,7 +33,7 @@ pub enum ImageError {
     Version(String),
 }
 
-impl ImageError {
+impl DatabaseError {
     /// A record of `bucket` that cannot be understood.
     pub(super) fn record(bucket: &'static str, key: &[u8], problem: impl Into<String>) -> Self {
         Self::Record {

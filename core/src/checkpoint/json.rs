@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn strings_are_escaped_as_go_escapes_them() {
+    fn string_escaping_matches_go() {
         let text = "<a>&\u{2028}\u{2029}\"\\/\n\t\u{8}\u{1}é\u{7f}";
         let expected =
             r#""\u003ca\u003e\u0026\u2028\u2029\"\\/\n\t\b\u0001é"#.to_owned() + "\u{7f}\"";

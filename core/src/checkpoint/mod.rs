@@ -26,17 +26,21 @@ mod version;
 
 use bytes::Bytes;
 
-pub use error::ImageError;
-pub use install::{Arrival, Install, SettleError, is_settled, remove_arrived, settle, to_send};
+pub use error::DatabaseError;
+pub use install::{
+    Install, SnapshotFileWriter, SnapshotRecoveryError, has_no_pending_snapshot, open_snapshot,
+    recover_snapshots, remove_received,
+};
 pub(crate) use job::write_checkpoint;
 pub use job::{CheckpointDone, CheckpointError, DATABASE, DIRECTORY, Job};
 pub use json::to_go_json;
 pub use schema::{AuthContents, Contents, Downgrade, MemberRecord, Rows};
 pub(crate) use schema::{Lookup, row};
-pub use stream::{Outline, SharedJob};
+pub use stream::{SharedJob, StreamHeader};
 pub use temporary::remove_temporary_files;
 pub use version::STORAGE_VERSION;
 
+pub use crate::compat::checkpoint::*;
 use crate::disk::{DiskError, DiskFile};
 use crate::mvcc::Row;
 
@@ -50,34 +54,40 @@ pub struct Loaded {
 }
 
 /// Reads an image of etcd 3.5 to 3.7 or of ours, which must be as it was written. The rows stay views into `bytes`.
-pub fn load(bytes: Bytes) -> Result<Loaded, ImageError> {
-    load_noting(bytes, |_| {})
+pub fn load(bytes: Bytes) -> Result<Loaded, DatabaseError> {
+    load_with_progress(bytes, |_| {})
 }
 
 /// The same, and says again and again how many more bytes were read.
-pub(crate) fn load_noting(bytes: Bytes, on_read: impl FnMut(usize)) -> Result<Loaded, ImageError> {
-    check_seal(bytes.clone(), on_read)?;
+pub(crate) fn load_with_progress(
+    bytes: Bytes,
+    on_read: impl FnMut(usize),
+) -> Result<Loaded, DatabaseError> {
+    verify_checksum(bytes.clone(), on_read)?;
     load_unchecked(bytes)
 }
 
 /// One half of that: refuses an image that has changed since it was written.
-pub(crate) fn check_seal(bytes: Bytes, on_read: impl FnMut(usize)) -> Result<(), ImageError> {
-    bolt::Image::open(bytes)?.check_seal_noting(on_read)
+pub(crate) fn verify_checksum(
+    bytes: Bytes,
+    on_read: impl FnMut(usize),
+) -> Result<(), DatabaseError> {
+    bolt::Database::open(bytes)?.verify_checksum_with_progress(on_read)
 }
 
 /// The other half. What it gives is not to be believed without the first.
-pub(crate) fn load_unchecked(bytes: Bytes) -> Result<Loaded, ImageError> {
-    let (contents, rows) = schema::read(&bolt::Image::open(bytes)?)?;
+pub(crate) fn load_unchecked(bytes: Bytes) -> Result<Loaded, DatabaseError> {
+    let (contents, rows) = schema::read(&bolt::Database::open(bytes)?)?;
     Ok(Loaded { contents, rows })
 }
 
 /// Reads only the members, the versions and the Raft position, without verifying the checksum.
-pub(crate) fn load_membership(bytes: Bytes) -> Result<Contents, ImageError> {
-    schema::read_membership(&bolt::Image::open(bytes)?)
+pub(crate) fn load_membership(bytes: Bytes) -> Result<Contents, DatabaseError> {
+    schema::read_membership(&bolt::Database::open(bytes)?)
 }
 
 /// Writes the image of `contents` and `rows` (ascending) into an empty file, and hands it back, not yet synced.
-pub fn write_image<F: DiskFile>(
+pub fn write_database<F: DiskFile>(
     file: F,
     contents: &Contents,
     rows: impl Iterator<Item = Row>,

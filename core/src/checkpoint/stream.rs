@@ -46,28 +46,28 @@ impl PartialEq for SharedJob {
 
 /// What is known of an image before its first byte can be sent.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Outline {
+pub struct StreamHeader {
     /// The image's length.
     pub bytes: u64,
     /// As [`super::CheckpointDone::hash`].
     pub hash: u32,
     /// The meta pages.
-    front: Bytes,
+    meta_pages: Bytes,
 }
 
 impl Job {
     /// The first pass.
-    pub fn outline(&self) -> Result<Outline, CheckpointError> {
-        let passing = Passing {
+    pub fn stream_header(&self) -> Result<StreamHeader, CheckpointError> {
+        let sink = StreamSink {
             length: 0,
-            front: Bytes::new(),
-            take: |_: &[u8]| Ok(()),
+            meta_pages: Bytes::new(),
+            emit: |_: &[u8]| Ok(()),
         };
-        let (passing, written) = self.write_image(passing)?;
-        Ok(Outline {
+        let (sink, written) = self.write_database(sink)?;
+        Ok(StreamHeader {
             bytes: written.bytes,
             hash: written.hash,
-            front: passing.front,
+            meta_pages: sink.meta_pages,
         })
     }
 
@@ -81,10 +81,10 @@ impl Job {
             storage_version: None,
             ..self.contents().clone()
         };
-        let discarding = Passing {
+        let discarding = StreamSink {
             length: 0,
-            front: Bytes::new(),
-            take: |_: &[u8]| Ok(()),
+            meta_pages: Bytes::new(),
+            emit: |_: &[u8]| Ok(()),
         };
         let (_, written) = schema::write(discarding, &contents, self.rows())?;
         Ok(written.hash)
@@ -93,19 +93,19 @@ impl Job {
     /// The second pass: all of the image, in order. It ends early with what `take` fails with.
     pub fn stream(
         &self,
-        outline: &Outline,
-        mut take: impl FnMut(&[u8]) -> Result<(), DiskError>,
+        header: &StreamHeader,
+        mut emit: impl FnMut(&[u8]) -> Result<(), DiskError>,
     ) -> Result<(), CheckpointError> {
-        take(&outline.front)?;
-        let passing = Passing {
+        emit(&header.meta_pages)?;
+        let sink = StreamSink {
             length: 0,
-            front: Bytes::new(),
-            take,
+            meta_pages: Bytes::new(),
+            emit,
         };
-        let (passing, written) = self.write_image(passing)?;
+        let (sink, written) = self.write_database(sink)?;
         assert_eq!(
-            (written.bytes, &passing.front),
-            (outline.bytes, &outline.front),
+            (written.bytes, &sink.meta_pages),
+            (header.bytes, &header.meta_pages),
             "both passes see the same rows"
         );
         Ok(())
@@ -113,13 +113,13 @@ impl Job {
 }
 
 /// A file that keeps nothing but the first write at its beginning, which comes last.
-struct Passing<T> {
+struct StreamSink<T> {
     length: u64,
-    front: Bytes,
-    take: T,
+    meta_pages: Bytes,
+    emit: T,
 }
 
-impl<T: FnMut(&[u8]) -> Result<(), DiskError>> DiskFile for Passing<T> {
+impl<T: FnMut(&[u8]) -> Result<(), DiskError>> DiskFile for StreamSink<T> {
     fn length(&self) -> u64 {
         self.length
     }
@@ -134,13 +134,13 @@ impl<T: FnMut(&[u8]) -> Result<(), DiskError>> DiskFile for Passing<T> {
 
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
         if offset == 0 {
-            self.front = Bytes::copy_from_slice(bytes);
+            self.meta_pages = Bytes::copy_from_slice(bytes);
             return Ok(());
         }
         let is_next = self.length == 0 || offset == self.length;
         assert!(is_next, "pages come in order");
         self.length = offset + bytes.len() as u64;
-        (self.take)(bytes)
+        (self.emit)(bytes)
     }
 
     fn truncate(&mut self, _: u64) -> Result<(), DiskError> {

@@ -64,7 +64,7 @@ fn is_index(text: &str) -> bool {
 mod tests {
     use super::*;
     use crate::checkpoint::crash_disk::contents;
-    use crate::checkpoint::{Arrival, DATABASE, settle, write_checkpoint};
+    use crate::checkpoint::{DATABASE, SnapshotFileWriter, recover_snapshots, write_checkpoint};
     use crate::types::Index;
     use crate::wal::tests::disk::TestDisk;
 
@@ -100,10 +100,10 @@ mod tests {
     fn a_received_snapshot_that_cannot_be_made_durable_is_removed() {
         for step in 0.. {
             let disk = TestDisk::default();
-            let mut arrival = Arrival::begin(disk.clone(), Index(20), 1).unwrap();
-            arrival.write(b"a snapshot").unwrap();
+            let mut writer = SnapshotFileWriter::begin(disk.clone(), Index(20), 1).unwrap();
+            writer.write(b"a snapshot").unwrap();
             disk.fail_once(disk.operations() + step);
-            let Err(error) = arrival.finish() else {
+            let Err(error) = writer.finish() else {
                 assert!(step >= 3, "{step} steps");
                 return;
             };
@@ -129,7 +129,7 @@ mod tests {
         for name in leftovers.iter().chain(&foreign) {
             disk.put(&format!("{DIRECTORY}/{name}"), b"content");
         }
-        settle(&mut disk, Index(10)).unwrap();
+        recover_snapshots(&mut disk, Index(10)).unwrap();
         assert_eq!(temporary_files(&disk), foreign);
         checkpoint(&disk, 20).unwrap();
         assert_eq!(temporary_files(&disk), foreign);

@@ -21,13 +21,13 @@ impl Consensus {
             "next_beyond_matched"
         );
         assert!(
-            self.written <= self.write_last,
+            self.last_durable_write <= self.last_write,
             "written_not_beyond_emitted"
         );
         assert!(
             self.in_flight
                 .iter()
-                .all(|waiting| waiting.write > self.written),
+                .all(|waiting| waiting.write > self.last_durable_write),
             "nothing_waits_for_a_write_that_is_durable"
         );
     }

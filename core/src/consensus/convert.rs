@@ -9,7 +9,7 @@ use prost::Message as _;
 use quorate_proto::raftpb;
 use raft::eraftpb;
 
-use super::disguise;
+use super::conf_change_tag;
 
 /// Why a message from a peer cannot be given to raft-rs.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -50,7 +50,7 @@ pub(super) fn entry_in(entry: raftpb::Entry) -> Result<eraftpb::Entry, ConvertEr
     converted.set_entry_type(entry_type);
     let data = entry.data.unwrap_or_default();
     converted.data = match entry_type {
-        eraftpb::EntryType::EntryConfChange => disguise::put_on(&data),
+        eraftpb::EntryType::EntryConfChange => conf_change_tag::hide_type(&data),
         _ => data,
     };
     Ok(converted)
@@ -70,7 +70,7 @@ pub(super) fn entry_out(entry: &eraftpb::Entry) -> raftpb::Entry {
 /// What is in an entry from raft-rs.
 pub(super) fn payload(entry: &eraftpb::Entry) -> Bytes {
     match entry.get_entry_type() {
-        eraftpb::EntryType::EntryConfChange => disguise::take_off(&entry.data),
+        eraftpb::EntryType::EntryConfChange => conf_change_tag::restore_type(&entry.data),
         _ => entry.data.clone(),
     }
 }
@@ -208,7 +208,7 @@ pub(super) fn message_in(message: raftpb::Message) -> Result<eraftpb::Message, C
     };
     converted.set_msg_type(msg_type);
     converted.context = message.context;
-    if is_passed_on(msg_type) {
+    if is_forwarded(msg_type) {
         // They belong to no term; raft-rs would panic when it passes one on that says otherwise.
         converted.term = 0;
     }
@@ -222,7 +222,7 @@ pub(super) fn message_in(message: raftpb::Message) -> Result<eraftpb::Message, C
         for entry in &mut entries {
             if entry.get_entry_type() == eraftpb::EntryType::EntryConfChange {
                 let change = checked_conf_change(&payload(entry))?;
-                entry.data = disguise::put_on(&change);
+                entry.data = conf_change_tag::hide_type(&change);
             }
         }
     }
@@ -234,7 +234,7 @@ pub(super) fn message_in(message: raftpb::Message) -> Result<eraftpb::Message, C
 }
 
 /// Whether a member that does not lead passes such a message on to its leader.
-fn is_passed_on(kind: eraftpb::MessageType) -> bool {
+fn is_forwarded(kind: eraftpb::MessageType) -> bool {
     use eraftpb::MessageType::{MsgPropose, MsgReadIndex, MsgTransferLeader};
     matches!(kind, MsgPropose | MsgReadIndex | MsgTransferLeader)
 }

@@ -18,11 +18,11 @@ use raft::{Error, GetEntriesContext, RaftState, Result, Storage, StorageError};
 
 /// Heartbeat intervals without a new entry after which none is kept for followers: they have them all, or are served from
 /// the disk.
-const QUIET_TICKS: u32 = 20;
+const IDLE_TICKS: u32 = 20;
 
 /// A read of old entries that raft-rs waits for.
 #[derive(Debug)]
-pub(super) struct Wanted {
+pub(super) struct ReadRequest {
     pub(super) context: GetEntriesContext,
     pub(super) first: u64,
     pub(super) last: u64,
@@ -43,14 +43,14 @@ pub(super) struct Log {
     window_first: u64,
     window_bytes: usize,
     /// Heartbeat intervals since the last append.
-    quiet_ticks: u32,
+    idle_ticks: u32,
     /// (first index, term) of each run of entries with one term, ascending; covers `first..=last`.
     terms: Vec<(u64, u64)>,
     /// Entries read back from the disk, contiguous; kept until the next answer.
-    read_back: Vec<Entry>,
-    wanted: RefCell<Vec<Wanted>>,
+    fetched: Vec<Entry>,
+    read_requests: RefCell<Vec<ReadRequest>>,
     /// Whether a read is on its way; one at a time.
-    reading: Cell<bool>,
+    is_fetching: Cell<bool>,
     /// The checkpoint that can be sent to a follower; its content lies on the disk.
     checkpoint: Option<Snapshot>,
     /// Followers that no existing checkpoint would help.
@@ -92,11 +92,11 @@ impl Log {
             window: VecDeque::new(),
             window_first: snapshot_index + 1,
             window_bytes: 0,
-            quiet_ticks: 0,
+            idle_ticks: 0,
             terms,
-            read_back: Vec::new(),
-            wanted: RefCell::default(),
-            reading: Cell::new(false),
+            fetched: Vec::new(),
+            read_requests: RefCell::default(),
+            is_fetching: Cell::new(false),
             checkpoint: None,
             snapshot_wanted: RefCell::default(),
         };
@@ -126,7 +126,7 @@ impl Log {
             "gap in the Raft log: appending at index {start}, but the last index is {}",
             self.last()
         );
-        self.quiet_ticks = 0;
+        self.idle_ticks = 0;
         self.truncate(start);
         for (entry, index) in entries.iter().zip(start..) {
             assert_eq!(entry.index, index, "entries are contiguous");
@@ -155,7 +155,7 @@ impl Log {
         while self.terms.last().is_some_and(|&(first, _)| first >= from) {
             self.terms.pop();
         }
-        self.read_back.retain(|entry| entry.index < from);
+        self.fetched.retain(|entry| entry.index < from);
     }
 
     pub(super) fn set_hard_state(&mut self, hard_state: HardState) {
@@ -178,17 +178,17 @@ impl Log {
 
     /// One heartbeat interval has passed: gives back the window, up to `applied`, if nothing is appended any more.
     pub(super) fn tick(&mut self, applied: u64) {
-        self.quiet_ticks = self.quiet_ticks.saturating_add(1);
-        if self.quiet_ticks == QUIET_TICKS {
+        self.idle_ticks = self.idle_ticks.saturating_add(1);
+        if self.idle_ticks == IDLE_TICKS {
             self.shrink(applied, 0);
             self.window.shrink_to_fit();
-            self.read_back = Vec::new();
+            self.fetched = Vec::new();
         }
     }
 
     /// The reads of old entries to make now.
-    pub(super) fn take_wanted(&mut self) -> Vec<Wanted> {
-        std::mem::take(&mut *self.wanted.borrow_mut())
+    pub(super) fn take_read_requests(&mut self) -> Vec<ReadRequest> {
+        std::mem::take(&mut *self.read_requests.borrow_mut())
     }
 
     /// The checkpoint that a follower can get instead of entries; `None` while it is being replaced.
@@ -207,7 +207,7 @@ impl Log {
     }
 
     /// Starts the log anew after a snapshot.
-    pub(super) fn restart(&mut self, index: u64, term: u64, conf_state: ConfState) {
+    pub(super) fn reset_to_snapshot(&mut self, index: u64, term: u64, conf_state: ConfState) {
         self.conf_state = conf_state;
         self.first = index + 1;
         self.base_term = term;
@@ -215,15 +215,15 @@ impl Log {
         self.window_first = index + 1;
         self.window_bytes = 0;
         self.terms.clear();
-        self.read_back.clear();
+        self.fetched.clear();
     }
 
     /// The disk has lost what lies before `kept`, or before the window: a follower that needs it needs a snapshot.
-    pub(super) fn lose_before(&mut self, kept: u64) {
-        let kept = kept.min(self.window_first);
-        if self.first < kept {
-            self.base_term = Storage::term(self, kept - 1).expect("in the log");
-            self.first = kept;
+    pub(super) fn compact_before(&mut self, first_retained: u64) {
+        let first_retained = first_retained.min(self.window_first);
+        if self.first < first_retained {
+            self.base_term = Storage::term(self, first_retained - 1).expect("in the log");
+            self.first = first_retained;
             let run = self
                 .terms
                 .partition_point(|&(first, _)| first <= self.first);
@@ -232,22 +232,22 @@ impl Log {
     }
 
     /// Takes entries that were read from the disk.
-    pub(super) fn supply(&mut self, entries: Vec<Entry>) {
-        self.reading.set(false);
-        self.read_back = entries;
+    pub(super) fn on_fetched(&mut self, entries: Vec<Entry>) {
+        self.is_fetching.set(false);
+        self.fetched = entries;
     }
 
     /// Entries of the window in `[low, high)`, at least one, up to about `bytes_max`.
-    fn in_window(&self, low: u64, high: u64, bytes_max: u64) -> Vec<Entry> {
+    fn window_range(&self, low: u64, high: u64, bytes_max: u64) -> Vec<Entry> {
         let start = usize::try_from(low - self.window_first).expect("in the window");
         let count = usize::try_from(high - low).expect("in the window");
-        limited(self.window.range(start..start + count), bytes_max)
+        take_up_to_bytes(self.window.range(start..start + count), bytes_max)
     }
 
-    fn of_read_back(&self, low: u64, high: u64, bytes_max: u64) -> Option<Vec<Entry>> {
-        let start = self.read_back.iter().position(|entry| entry.index == low)?;
-        Some(limited(
-            self.read_back[start..]
+    fn fetched_range(&self, low: u64, high: u64, bytes_max: u64) -> Option<Vec<Entry>> {
+        let start = self.fetched.iter().position(|entry| entry.index == low)?;
+        Some(take_up_to_bytes(
+            self.fetched[start..]
                 .iter()
                 .take_while(|entry| entry.index < high),
             bytes_max,
@@ -255,7 +255,7 @@ impl Log {
     }
 }
 
-fn limited<'a>(entries: impl Iterator<Item = &'a Entry>, bytes_max: u64) -> Vec<Entry> {
+fn take_up_to_bytes<'a>(entries: impl Iterator<Item = &'a Entry>, bytes_max: u64) -> Vec<Entry> {
     let mut chosen = Vec::new();
     let mut bytes = 0u64;
     for entry in entries {
@@ -293,18 +293,18 @@ impl Storage for Log {
         }
         let bytes_max = max_size.into().unwrap_or(u64::MAX);
         if low >= self.window_first {
-            return Ok(self.in_window(low, high, bytes_max));
+            return Ok(self.window_range(low, high, bytes_max));
         }
-        if let Some(entries) = self.of_read_back(low, high, bytes_max) {
+        if let Some(entries) = self.fetched_range(low, high, bytes_max) {
             return Ok(entries);
         }
         assert!(
             context.can_async(),
             "applied entries stay in memory until they are applied"
         );
-        if !self.reading.replace(true) {
+        if !self.is_fetching.replace(true) {
             let last = high.min(self.window_first) - 1;
-            self.wanted.borrow_mut().push(Wanted {
+            self.read_requests.borrow_mut().push(ReadRequest {
                 context,
                 first: low,
                 last,
@@ -338,7 +338,7 @@ impl Storage for Log {
 
     fn snapshot(&self, _request_index: u64, to: u64) -> Result<Snapshot> {
         // The entries after it must be there, and a member that it does not name would refuse it.
-        let does = |checkpoint: &&Snapshot| {
+        let is_usable = |checkpoint: &&Snapshot| {
             let metadata = checkpoint.get_metadata();
             let members = metadata.get_conf_state();
             metadata.index + 1 >= self.first
@@ -352,7 +352,7 @@ impl Storage for Log {
             checkpoint.mut_metadata().conf_state = Some(self.conf_state.clone()).into();
             return Ok(checkpoint);
         }
-        if let Some(checkpoint) = self.checkpoint.as_ref().filter(does) {
+        if let Some(checkpoint) = self.checkpoint.as_ref().filter(is_usable) {
             return Ok(checkpoint.clone());
         }
         self.snapshot_wanted.borrow_mut().insert(to);
@@ -392,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn terms_outlive_the_entries_in_memory() {
+    fn terms_stay_available_after_eviction() {
         let mut log = log(1..=35);
         log.shrink(30, 0);
         assert_eq!(log.window_first, 31);
@@ -424,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_on_the_disk_is_never_taken_for_all_there_is() {
+    fn first_entry_is_never_served_from_the_wal() {
         for older in [vec![(1, 1)], vec![(1, 1), (8, 2)]] {
             let state = HardState::default();
             let log = Log::new(state, ConfState::default(), 10, 2, older, Vec::new());
@@ -434,26 +434,26 @@ mod tests {
     }
 
     #[test]
-    fn what_left_memory_is_asked_for_once_and_served_when_supplied() {
+    fn evicted_entries_are_requested_once_and_served_after_the_read() {
         let mut log = log(1..=20);
         log.shrink(15, 0);
         assert!(read(&log, 5, 21).is_err());
         assert!(read(&log, 5, 21).is_err());
-        let wanted = log.take_wanted();
+        let wanted = log.take_read_requests();
         assert_eq!(wanted.len(), 1);
         assert_eq!((wanted[0].first, wanted[0].last), (5, 15));
-        log.supply((5..=15).map(|index| entry(index, 1)).collect());
+        log.on_fetched((5..=15).map(|index| entry(index, 1)).collect());
         assert_eq!(read(&log, 5, 21).unwrap(), (5..=15).collect::<Vec<_>>());
         assert_eq!(read(&log, 16, 21).unwrap(), (16..=20).collect::<Vec<_>>());
     }
 
     #[test]
-    fn a_log_that_rests_keeps_one_entry_in_memory() {
+    fn idle_log_keeps_one_entry_in_memory() {
         let mut log = log(1..=35);
-        (1..QUIET_TICKS).for_each(|_| log.tick(30));
+        (1..IDLE_TICKS).for_each(|_| log.tick(30));
         assert_eq!(log.window.len(), 35);
         log.append(vec![entry(36, 4)]);
-        (1..QUIET_TICKS).for_each(|_| log.tick(36));
+        (1..IDLE_TICKS).for_each(|_| log.tick(36));
         assert_eq!(log.window.len(), 36, "it did not rest");
         log.tick(36);
         assert_eq!((log.window.len(), log.window.capacity()), (1, 1));
@@ -462,10 +462,10 @@ mod tests {
     }
 
     #[test]
-    fn what_the_disk_has_lost_counts_as_compacted() {
+    fn entries_missing_from_the_wal_count_as_compacted() {
         let mut log = log(1..=35);
         log.shrink(25, 0);
-        log.lose_before(u64::MAX);
+        log.compact_before(u64::MAX);
         assert_eq!(log.first_index().unwrap(), 26);
         assert_eq!(log.term(25).unwrap(), 3);
         assert_eq!(log.term(30).unwrap(), 4);
@@ -475,10 +475,10 @@ mod tests {
     }
 
     #[test]
-    fn a_purge_loses_nothing_that_the_disk_still_has() {
+    fn purge_keeps_entries_that_the_wal_still_has() {
         let mut log = log(1..=35);
         log.shrink(25, 0);
-        log.lose_before(12);
+        log.compact_before(12);
         assert_eq!(log.first_index().unwrap(), 12);
     }
 

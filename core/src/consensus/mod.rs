@@ -18,14 +18,13 @@
 //! before its first commit (held back until then).
 
 mod check;
-mod commit_news;
+mod commit_notify;
+mod conf_change_tag;
 mod convert;
-mod disguise;
 mod elections;
-mod handover;
-mod log;
 #[cfg(feature = "museum")]
-mod misjudging;
+mod injected_bugs;
+mod log;
 mod old_entries;
 mod proposals;
 mod read_contexts;
@@ -33,6 +32,7 @@ mod rejections;
 mod snapshot;
 #[cfg(test)]
 mod tests;
+mod transfer;
 
 use std::collections::VecDeque;
 
@@ -41,12 +41,12 @@ use quorate_proto::raftpb;
 use raft::eraftpb;
 use raft::{RawNode, ReadOnlyOption, StateRole};
 
-use commit_news::CommitNews;
+use commit_notify::CommitNotifier;
 pub use convert::ConvertError;
-use handover::Handover;
 use log::Log;
 pub(crate) use proposals::Proposal;
-use snapshot::{Accepted, Restoring};
+use snapshot::{AcceptedSnapshot, RestoringSnapshot};
+use transfer::TransferState;
 
 use crate::boundary::{Config, Output, SnapshotRecord, Write};
 use crate::museum::{self, Bug};
@@ -59,7 +59,7 @@ const COMMITTED_BYTES_PER_STEP_MAX: u64 = 16 << 20;
 
 /// Where consensus begins.
 #[derive(Debug)]
-pub(crate) struct Start {
+pub(crate) struct InitialState {
     pub(crate) hard_state: raftpb::HardState,
     pub(crate) conf_state: raftpb::ConfState,
     /// The log up to here is part of the state.
@@ -73,7 +73,7 @@ pub(crate) struct Start {
 
 /// What one step of consensus brought.
 #[derive(Debug, Default)]
-pub(crate) struct Progress {
+pub(crate) struct StepOutcome {
     /// The log has begun anew after the snapshot that was received: the state is the image's from here on.
     pub(crate) is_restored: bool,
     /// Entries to apply, in order.
@@ -84,7 +84,7 @@ pub(crate) struct Progress {
 
 /// A `Ready` whose messages wait for a write.
 #[derive(Debug)]
-struct InFlight {
+struct PendingReady {
     ready: u64,
     write: WriteNumber,
     messages: Vec<eraftpb::Message>,
@@ -97,33 +97,33 @@ pub(crate) struct Consensus {
     seed: u64,
     election_ticks: u64,
     /// Draws of the election timeout so far.
-    draws: u64,
+    timeout_samples: u64,
     /// (term, role) after the previous call, to see changes.
-    seen: (u64, StateRole),
-    in_flight: VecDeque<InFlight>,
+    last_term_and_role: (u64, StateRole),
+    in_flight: VecDeque<PendingReady>,
     /// The last write that was emitted.
-    write_last: WriteNumber,
+    last_write: WriteNumber,
     /// The last write that must be synced before what follows it may leave.
-    write_sync_last: WriteNumber,
+    last_sync_write: WriteNumber,
     /// The last write known to be durable.
-    written: WriteNumber,
+    last_durable_write: WriteNumber,
     /// A hard state whose only news is the commit index: goes out with the next write.
     commit_unwritten: Option<raftpb::HardState>,
     /// Reads of followers that came before this leader's first commit.
-    reads_held: Vec<eraftpb::Message>,
+    deferred_reads: Vec<eraftpb::Message>,
     /// Reads that followers have asked for while this member led.
-    reads_taken: u64,
+    read_sequence: u64,
     /// What followers proposed while no leader took it.
-    handover: Handover,
-    news: CommitNews,
+    transfer: TransferState,
+    notifier: CommitNotifier,
     /// Sending entries that were read back, when they arrive.
-    fetch: Option<raft::GetEntriesContext>,
+    fetch_context: Option<raft::GetEntriesContext>,
     /// Entries from here on are kept on the disk whatever is purged.
-    kept_from: Index,
+    retained_from: Index,
     /// A snapshot that raft has taken, until its `Ready` comes.
-    accepted: Option<Accepted>,
+    accepted: Option<AcceptedSnapshot>,
     /// A snapshot that is being installed.
-    restoring: Option<Restoring>,
+    restoring: Option<RestoringSnapshot>,
 }
 
 impl std::fmt::Debug for Consensus {
@@ -144,7 +144,7 @@ impl std::fmt::Debug for Consensus {
 }
 
 impl Consensus {
-    pub(crate) fn new(config: &Config, start: Start) -> Self {
+    pub(crate) fn new(config: &Config, start: InitialState) -> Self {
         let log = Log::new(
             convert::hard_state_in(&start.hard_state),
             convert::conf_state_in(&start.conf_state),
@@ -175,26 +175,26 @@ impl Consensus {
             max_committed_size_per_ready: COMMITTED_BYTES_PER_STEP_MAX,
             ..raft::Config::default()
         };
-        let silent = slog::Logger::root(slog::Discard, slog::o!());
-        let raw = RawNode::new(&raft_config, log, &silent)
+        let logger = slog::Logger::root(slog::Discard, slog::o!());
+        let raw = RawNode::new(&raft_config, log, &logger)
             .expect("the recovered Raft log and hard state must be consistent");
         let mut consensus = Self {
             member: config.member.0,
             seed: config.seed,
             election_ticks: u64::from(config.election_ticks),
-            draws: 0,
-            seen: (0, StateRole::Follower),
+            timeout_samples: 0,
+            last_term_and_role: (0, StateRole::Follower),
             in_flight: VecDeque::new(),
-            write_last: WriteNumber(0),
-            write_sync_last: WriteNumber(0),
-            written: WriteNumber(0),
+            last_write: WriteNumber(0),
+            last_sync_write: WriteNumber(0),
+            last_durable_write: WriteNumber(0),
             commit_unwritten: None,
-            reads_held: Vec::new(),
-            reads_taken: 0,
-            handover: Handover::default(),
-            news: CommitNews::default(),
-            fetch: None,
-            kept_from: Index(0),
+            deferred_reads: Vec::new(),
+            read_sequence: 0,
+            transfer: TransferState::default(),
+            notifier: CommitNotifier::default(),
+            fetch_context: None,
+            retained_from: Index(0),
             accepted: None,
             restoring: None,
             raw,
@@ -248,7 +248,7 @@ impl Consensus {
 
     /// One heartbeat interval has passed.
     pub(crate) fn tick(&mut self) {
-        self.age_held();
+        self.expire_held();
         let applied = self.raw.raft.raft_log.applied;
         self.raw.mut_store().tick(applied);
         if self.must_wait_for_disk() {
@@ -272,17 +272,18 @@ impl Consensus {
     /// would panic.
     fn must_wait_for_disk(&self) -> bool {
         let log = &self.raw.raft.raft_log;
-        let is_alone =
+        let is_unsynced_sole_voter =
             !self.is_leader() && self.is_single_voter() && log.persisted < log.last_index();
-        is_alone || self.is_restoring()
+        is_unsynced_sole_voter || self.is_restoring()
     }
 
     /// Takes a message of another member. Messages that make no sense here are dropped, as a network would.
     pub(crate) fn receive(&mut self, message: raftpb::Message) -> Result<(), ConvertError> {
         let message = convert::message_in(message)?;
         let kind = message.get_msg_type();
-        let is_hasty = kind == eraftpb::MessageType::MsgTimeoutNow && self.is_restoring();
-        if kind == eraftpb::MessageType::MsgSnapshot || is_hasty {
+        let is_timeout_during_restore =
+            kind == eraftpb::MessageType::MsgTimeoutNow && self.is_restoring();
+        if kind == eraftpb::MessageType::MsgSnapshot || is_timeout_during_restore {
             return Ok(());
         }
         if self.is_single_voter() && self.raw.raft.prs().get(message.from).is_none() {
@@ -297,21 +298,21 @@ impl Consensus {
         }
         let is_read = kind == eraftpb::MessageType::MsgReadIndex;
         if is_read && self.is_leader() && !self.has_committed_in_term() {
-            self.reads_held.push(message);
+            self.deferred_reads.push(message);
             return Ok(());
         }
         let from = message.from;
-        let message = self.hold_for_successor(message);
-        let Some(message) = message.and_then(|message| self.without_old_rejection(message)) else {
+        let message = self.hold_forwarded_proposal(message);
+        let Some(message) = message.and_then(|message| self.filter_stale_rejection(message)) else {
             return Ok(());
         };
         #[cfg(feature = "museum")]
-        let message = self.misjudged(message);
-        let message = self.with_own_context(message);
+        let message = self.inject_into_message(message);
+        let message = self.with_unique_context(message);
         // A refused message (a dropped proposal, an unknown sender) is a lost message to its sender.
-        let is_taken = self.raw.step(message).is_ok();
+        let is_accepted = self.raw.step(message).is_ok();
         if is_read || kind == eraftpb::MessageType::MsgPropose {
-            self.note_wanted(from, is_taken && !is_read);
+            self.mark_waiting(from, is_accepted && !is_read);
         }
         self.reseed();
         Ok(())
@@ -324,7 +325,7 @@ impl Consensus {
             "raft-rs drops the reads of a leader before its first commit"
         );
         #[cfg(feature = "museum")]
-        self.answer_at_once(&context);
+        self.inject_unconfirmed_read(&context);
         self.raw.read_index(context);
         self.reseed();
     }
@@ -362,19 +363,19 @@ impl Consensus {
     /// Everything up to this write is durable: what waited for it may go.
     pub(crate) fn on_written(&mut self, number: WriteNumber, out: &mut Vec<Output>) {
         assert!(
-            number <= self.write_last,
+            number <= self.last_write,
             "write {} was never emitted",
             number.0
         );
-        self.written = self.written.max(number);
+        self.last_durable_write = self.last_durable_write.max(number);
         let released = self
             .in_flight
             .partition_point(|waiting| waiting.write <= number);
         let released: Vec<_> = self.in_flight.drain(..released).collect();
         let Some(last) = released.last() else { return };
         let ready = last.ready;
-        self.persisted(ready);
-        self.end_restoring(number);
+        self.mark_persisted(ready);
+        self.finish_restore(number);
         self.reseed();
         for message in released.into_iter().flat_map(|waiting| waiting.messages) {
             send(message, out);
@@ -408,14 +409,14 @@ impl Consensus {
         out: &mut Vec<Output>,
     ) {
         self.commit_unwritten = None;
-        self.kept_from = self.kept_from.max(purge_before);
+        self.retained_from = self.retained_from.max(purge_before);
         let number = self.next_write(true);
         let hard_state = Some(convert::hard_state_out(&self.raw.raft.hard_state()));
         let write = Write {
             number,
             hard_state,
             snapshot: Some(record),
-            purge_before: Some(self.kept_from),
+            purge_before: Some(self.retained_from),
             must_sync: true,
             ..Write::default()
         };
@@ -423,19 +424,19 @@ impl Consensus {
     }
 
     /// Does what is ready. `None` when there is nothing more to do until the next input.
-    pub(crate) fn step(&mut self, out: &mut Vec<Output>) -> Option<Progress> {
-        if !self.reads_held.is_empty() && (!self.is_leader() || self.has_committed_in_term()) {
-            let held = std::mem::take(&mut self.reads_held);
+    pub(crate) fn step(&mut self, out: &mut Vec<Output>) -> Option<StepOutcome> {
+        if !self.deferred_reads.is_empty() && (!self.is_leader() || self.has_committed_in_term()) {
+            let held = std::mem::take(&mut self.deferred_reads);
             if !self.is_removed_leader() {
                 for message in held {
-                    let message = self.with_own_context(message);
+                    let message = self.with_unique_context(message);
                     let _ = self.raw.step(message);
                 }
             }
         }
         self.release_held();
         #[cfg(feature = "museum")]
-        self.commit_too_early();
+        self.inject_early_commit();
         if !self.raw.has_ready() {
             return None;
         }
@@ -443,7 +444,7 @@ impl Consensus {
         for message in ready.take_messages() {
             send(message, out);
         }
-        let progress = Progress {
+        let progress = StepOutcome {
             is_restored: !ready.snapshot().is_empty(),
             committed: ready.take_committed_entries(),
             reads: ready
@@ -452,24 +453,24 @@ impl Consensus {
                 .map(|state| (Bytes::from(state.request_ctx), Index(state.index)))
                 .collect(),
         };
-        self.log_and_hold(ready, out);
+        self.persist_ready(ready, out);
         self.reseed();
         Some(progress)
     }
 
     /// Makes the log changes of a `Ready` durable and keeps back the messages that depend on it.
-    fn log_and_hold(&mut self, mut ready: raft::Ready, out: &mut Vec<Output>) {
+    fn persist_ready(&mut self, mut ready: raft::Ready, out: &mut Vec<Output>) {
         let entries = ready.take_entries();
         #[cfg(feature = "museum")]
-        self.adopt_at_append(&entries);
+        self.inject_change_at_append(&entries);
         let accepted = (!ready.snapshot().is_empty()).then(|| self.restart_log(&ready));
         if let Some(hard_state) = ready.hs() {
             self.raw.mut_store().set_hard_state(hard_state.clone());
             self.commit_unwritten = Some(convert::hard_state_out(hard_state));
         }
-        let is_written = ready.must_sync()
+        let needs_write = ready.must_sync()
             && (!entries.is_empty() || accepted.is_some() || !museum::strikes(Bug::VoteUnsynced));
-        if is_written {
+        if needs_write {
             let number = self.next_write(true);
             let mut write = Write {
                 number,
@@ -478,50 +479,51 @@ impl Consensus {
                 must_sync: true,
                 ..Write::default()
             };
-            if let Some(Accepted { record, install }) = accepted {
+            if let Some(AcceptedSnapshot { record, install }) = accepted {
                 let index = record.index.0;
                 assert!(
                     write.hard_state.is_some_and(|state| state.commit >= index),
                     "a snapshot is committed"
                 );
-                self.restoring = Some(Restoring {
+                self.restoring = Some(RestoringSnapshot {
                     index,
                     write: number,
                 });
-                self.kept_from = record.index.next();
-                write.purge_before = Some(self.kept_from);
+                self.retained_from = record.index.next();
+                write.purge_before = Some(self.retained_from);
                 write.install = Some(Box::new(install));
                 write.snapshot = Some(record);
             }
             out.push(Output::Write(write));
         }
-        let is_unwritten = self.write_sync_last > self.written;
-        let is_early = entries.is_empty() && is_unwritten;
+        let has_unsynced_write = self.last_sync_write > self.last_durable_write;
+        let follows_unsynced_write = entries.is_empty() && has_unsynced_write;
         self.raw.mut_store().append(entries);
         // Only a leader sends snapshots.
-        let (at_once, waiting) = ready
+        let (immediate, waiting) = ready
             .take_persisted_messages()
             .into_iter()
             .filter(|message| message.get_msg_type() != eraftpb::MessageType::MsgSnapshot)
             .partition(|message| {
-                promises_nothing(message) || is_early && museum::strikes(Bug::AnswerBeforeSync)
+                can_send_before_sync(message)
+                    || follows_unsynced_write && museum::strikes(Bug::AnswerBeforeSync)
             });
-        for message in at_once {
+        for message in immediate {
             send(message, out);
         }
         let number = ready.number();
         self.raw.advance_append_async(ready);
-        let is_believed = is_unwritten
+        let skips_sync_wait = has_unsynced_write
             && self.is_single_voter()
             && museum::strikes(Bug::SingleVoterCommitsUnsynced);
-        if is_unwritten && !is_believed {
-            self.in_flight.push_back(InFlight {
+        if has_unsynced_write && !skips_sync_wait {
+            self.in_flight.push_back(PendingReady {
                 ready: number,
-                write: self.write_sync_last,
+                write: self.last_sync_write,
                 messages: waiting,
             });
         } else {
-            self.persisted(number);
+            self.mark_persisted(number);
             for message in waiting {
                 send(message, out);
             }
@@ -535,7 +537,7 @@ impl Consensus {
     }
 
     /// What these `Ready`s changed is durable.
-    fn persisted(&mut self, ready: u64) {
+    fn mark_persisted(&mut self, ready: u64) {
         if !self.is_removed_leader() {
             self.raw.on_persist_ready(ready);
         }
@@ -548,17 +550,17 @@ impl Consensus {
     }
 
     fn next_write(&mut self, must_sync: bool) -> WriteNumber {
-        self.write_last = WriteNumber(self.write_last.0 + 1);
+        self.last_write = WriteNumber(self.last_write.0 + 1);
         if must_sync {
-            self.write_sync_last = self.write_last;
+            self.last_sync_write = self.last_write;
         }
-        self.write_last
+        self.last_write
     }
 }
 
 /// Whether a follower's message may leave before its disk is done: it makes no statement about term, vote or log
 /// that a crash could take back. These are the ones that etcd's raft sends at once, too.
-fn promises_nothing(message: &eraftpb::Message) -> bool {
+fn can_send_before_sync(message: &eraftpb::Message) -> bool {
     use eraftpb::MessageType::{MsgHeartbeatResponse, MsgPropose, MsgReadIndex, MsgReadIndexResp};
     matches!(
         message.get_msg_type(),
@@ -567,7 +569,7 @@ fn promises_nothing(message: &eraftpb::Message) -> bool {
 }
 
 fn send(mut message: eraftpb::Message, out: &mut Vec<Output>) {
-    read_contexts::restore(&mut message);
+    read_contexts::strip_prefix(&mut message);
     let to = MemberId(message.to);
     let is_snapshot = message.get_msg_type() == eraftpb::MessageType::MsgSnapshot;
     let message = convert::message_out(message);
@@ -579,7 +581,7 @@ fn send(mut message: eraftpb::Message, out: &mut Vec<Output>) {
 }
 
 /// The encoded change of the members that an entry holds.
-pub(crate) fn change_in(entry: &eraftpb::Entry) -> Bytes {
+pub(crate) fn conf_change_payload(entry: &eraftpb::Entry) -> Bytes {
     convert::payload(entry)
 }
 

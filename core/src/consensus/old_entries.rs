@@ -9,13 +9,13 @@ use crate::types::Index;
 impl Consensus {
     /// Asks for old entries that a follower needs.
     pub(crate) fn request_old_entries(&mut self, out: &mut Vec<Output>) {
-        for wanted in self.raw.mut_store().take_wanted() {
+        for request in self.raw.mut_store().take_read_requests() {
             out.push(Output::ReadEntries {
-                first: Index(wanted.first),
-                last: Index(wanted.last),
-                bytes_max: wanted.bytes_max,
+                first: Index(request.first),
+                last: Index(request.last),
+                bytes_max: request.bytes_max,
             });
-            self.fetch = Some(wanted.context);
+            self.fetch_context = Some(request.context);
         }
     }
 
@@ -33,16 +33,16 @@ impl Consensus {
         converted
             .retain(|entry| raft::Storage::term(self.raw.store(), entry.index) == Ok(entry.term));
         if converted.is_empty() {
-            let is_purged = first < self.kept_from;
-            let kept = if is_purged {
-                self.kept_from.0
+            let is_purged = first < self.retained_from;
+            let first_retained = if is_purged {
+                self.retained_from.0
             } else {
                 u64::MAX
             };
-            self.raw.mut_store().lose_before(kept);
+            self.raw.mut_store().compact_before(first_retained);
         }
-        self.raw.mut_store().supply(converted);
-        if let Some(context) = self.fetch.take() {
+        self.raw.mut_store().on_fetched(converted);
+        if let Some(context) = self.fetch_context.take() {
             self.raw.on_entries_fetched(context);
         }
         self.reseed();

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use raft::eraftpb;
 
-use super::{Consensus, disguise};
+use super::{Consensus, conf_change_tag};
 use crate::museum::{self, Bug};
 use crate::types::{Index, MemberId, Term};
 
@@ -40,7 +40,7 @@ impl Consensus {
             return false;
         }
         #[cfg(feature = "museum")]
-        self.forget_pending_change(&entries);
+        self.inject_overlapping_change(&entries);
         let mut message = eraftpb::Message {
             from: self.member,
             entries: entries.into(),
@@ -49,7 +49,7 @@ impl Consensus {
         message.set_msg_type(eraftpb::MessageType::MsgPropose);
         let accepted = self.raw.raft.step(message).is_ok();
         if accepted && self.is_leader() {
-            self.note_told();
+            self.mark_notified();
         }
         self.reseed();
         accepted
@@ -67,7 +67,10 @@ impl Consensus {
 fn entry_of(proposal: Proposal) -> eraftpb::Entry {
     let (kind, data) = match proposal {
         Proposal::Request(data) => (eraftpb::EntryType::EntryNormal, data),
-        Proposal::Change(data) => (eraftpb::EntryType::EntryConfChange, disguise::put_on(&data)),
+        Proposal::Change(data) => (
+            eraftpb::EntryType::EntryConfChange,
+            conf_change_tag::hide_type(&data),
+        ),
     };
     let mut entry = eraftpb::Entry {
         data,

@@ -11,20 +11,20 @@ use raft::eraftpb::{Message, MessageType};
 use super::Consensus;
 use crate::museum::{self, Bug};
 
-const NUMBER_BYTES: usize = size_of::<u64>();
+const PREFIX_BYTES: usize = size_of::<u64>();
 
 impl Consensus {
     /// A message as raft-rs gets it: a request of a follower, for this leader, has a context of its own.
-    pub(super) fn with_own_context(&mut self, mut message: Message) -> Message {
+    pub(super) fn with_unique_context(&mut self, mut message: Message) -> Message {
         if message.get_msg_type() != MessageType::MsgReadIndex || !self.is_leader() {
             return message;
         }
         if !museum::planted(Bug::ReadContextUsedAgain) {
-            self.reads_taken += 1;
+            self.read_sequence += 1;
         }
         for entry in message.entries.iter_mut() {
-            let mut context = BytesMut::with_capacity(NUMBER_BYTES + entry.data.len());
-            context.put_u64(self.reads_taken);
+            let mut context = BytesMut::with_capacity(PREFIX_BYTES + entry.data.len());
+            context.put_u64(self.read_sequence);
             context.put_slice(&entry.data);
             entry.data = context.freeze();
         }
@@ -33,10 +33,10 @@ impl Consensus {
 }
 
 /// An answer as its follower knows it.
-pub(super) fn restore(message: &mut Message) {
+pub(super) fn strip_prefix(message: &mut Message) {
     if message.get_msg_type() == MessageType::MsgReadIndexResp {
         for entry in message.entries.iter_mut() {
-            let _ = entry.data.split_to(NUMBER_BYTES.min(entry.data.len()));
+            let _ = entry.data.split_to(PREFIX_BYTES.min(entry.data.len()));
         }
     }
 }

@@ -10,7 +10,7 @@ use super::Consensus;
 
 impl Consensus {
     /// The message as far as it is news: a rejection says nothing about what was acknowledged after it.
-    pub(super) fn without_old_rejection(
+    pub(super) fn filter_stale_rejection(
         &self,
         mut message: eraftpb::Message,
     ) -> Option<eraftpb::Message> {
@@ -27,13 +27,13 @@ impl Consensus {
             return None;
         }
         let log = &self.raw.raft.raft_log;
-        let points_to = if message.log_term > 0 {
+        let hinted_index = if message.log_term > 0 {
             log.find_conflict_by_term(message.reject_hint, message.log_term)
                 .0
         } else {
             message.reject_hint
         };
-        if points_to < progress.matched {
+        if hinted_index < progress.matched {
             message.reject_hint = progress.matched;
             message.log_term = 0;
         }

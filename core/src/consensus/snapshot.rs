@@ -18,14 +18,14 @@ use crate::types::{Index, MemberId, WriteNumber};
 
 /// A snapshot that raft has taken, on its way into the log.
 #[derive(Debug)]
-pub(super) struct Accepted {
+pub(super) struct AcceptedSnapshot {
     pub(super) record: SnapshotRecord,
     pub(super) install: Install,
 }
 
 /// A snapshot whose write is under way.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Restoring {
+pub(super) struct RestoringSnapshot {
     pub(super) index: u64,
     pub(super) write: WriteNumber,
 }
@@ -38,9 +38,9 @@ impl Consensus {
             let members = convert::conf_state_in(&record.conf_state);
             convert::snapshot_at(record.index.0, record.term.0, members)
         });
-        let is_there = checkpoint.is_some();
+        let is_available = checkpoint.is_some();
         self.raw.mut_store().set_checkpoint(checkpoint);
-        if is_there {
+        if is_available {
             for member in self.raw.mut_store().take_snapshot_wanted() {
                 if self.is_leader() && self.raw.raft.prs().get(member).is_some() {
                     self.raw.raft.send_append(member);
@@ -96,12 +96,12 @@ impl Consensus {
         if self.raw.raft.raft_log.unstable_snapshot().is_none() {
             return Err(install);
         }
-        self.accepted = Some(Accepted { record, install });
+        self.accepted = Some(AcceptedSnapshot { record, install });
         Ok(())
     }
 
     /// The log begins anew after the snapshot of this `Ready`.
-    pub(super) fn restart_log(&mut self, ready: &raft::Ready) -> Accepted {
+    pub(super) fn restart_log(&mut self, ready: &raft::Ready) -> AcceptedSnapshot {
         let accepted = self.accepted.take().expect("raft has no other snapshot");
         let metadata = ready.snapshot().get_metadata();
         assert_eq!(
@@ -111,12 +111,12 @@ impl Consensus {
         let members = metadata.get_conf_state().clone();
         self.raw
             .mut_store()
-            .restart(metadata.index, metadata.term, members);
+            .reset_to_snapshot(metadata.index, metadata.term, members);
         accepted
     }
 
     /// The write of a snapshot is durable: for raft, too, everything up to it is applied now.
-    pub(super) fn end_restoring(&mut self, number: WriteNumber) {
+    pub(super) fn finish_restore(&mut self, number: WriteNumber) {
         if let Some(done) = self
             .restoring
             .take_if(|restoring| restoring.write <= number)

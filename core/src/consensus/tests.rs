@@ -33,7 +33,7 @@ fn member(entries: u64) -> Consensus {
         client_urls: Vec::new(),
         request_ids: RequestIds::new(MemberId(1), 0, 0, 1),
     };
-    let start = Start {
+    let start = InitialState {
         hard_state: HardState {
             term: 1,
             vote: 0,
@@ -68,31 +68,31 @@ fn message(kind: MessageType, from: u64, term: u64) -> Message {
 
 impl Consensus {
     /// Everything that leaves now.
-    fn out(&mut self) -> Vec<Output> {
+    fn drain(&mut self) -> Vec<Output> {
         let mut out = Vec::new();
         while self.step(&mut out).is_some() {}
         self.check();
         out
     }
 
-    fn hear(&mut self, message: Message) -> Vec<Output> {
+    fn deliver(&mut self, message: Message) -> Vec<Output> {
         self.receive(message).unwrap();
-        self.out()
+        self.drain()
     }
 
     fn written(&mut self, number: u64) -> Vec<Output> {
         let mut out = Vec::new();
         self.on_written(WriteNumber(number), &mut out);
-        out.extend(self.out());
+        out.extend(self.drain());
         out
     }
 
     /// Makes it the leader of term 2.
     fn elect(&mut self) {
         self.campaign();
-        self.out();
+        self.drain();
         self.written(1);
-        self.hear(message(MessageType::MsgVoteResp, 2, 2));
+        self.deliver(message(MessageType::MsgVoteResp, 2, 2));
         assert!(self.is_leader());
     }
 }
@@ -109,7 +109,7 @@ fn sent(out: &[Output], receiver: u64) -> Vec<(MessageType, u64)> {
 }
 
 #[test]
-fn a_rejection_that_comes_late_takes_nothing_back_that_a_follower_has() {
+fn stale_rejection_does_not_resend_acknowledged_entries() {
     let mut leader = member(10);
     leader.elect();
     let rejection = Message {
@@ -119,17 +119,17 @@ fn a_rejection_that_comes_late_takes_nothing_back_that_a_follower_has() {
         reject_hint: 4,
         ..message(MessageType::MsgAppResp, 2, 2)
     };
-    let again = leader.hear(rejection.clone());
-    assert_eq!(sent(&again, 2), [(MessageType::MsgApp, 4)]);
+    let resent = leader.deliver(rejection.clone());
+    assert_eq!(sent(&resent, 2), [(MessageType::MsgApp, 4)]);
     for index in 5..=10 {
-        leader.hear(Message {
+        leader.deliver(Message {
             index,
             ..message(MessageType::MsgAppResp, 2, 2)
         });
     }
     leader.report_unreachable(MemberId(2));
     // The same place is tried once more, and this is the answer to the first try.
-    let out = leader.hear(rejection);
+    let out = leader.deliver(rejection);
     assert!(
         sent(&out, 2).iter().all(|(_, index)| *index >= 10),
         "{out:?}"
@@ -146,7 +146,7 @@ fn the_entries_of_an_append_always_follow_its_previous_index() {
         index,
         ..message(MessageType::MsgAppResp, 2, 2)
     };
-    leader.hear(response(4));
+    leader.deliver(response(4));
     // Before the next `Ready`: a heartbeat response queues an empty append, then a rejection
     // makes the leader send older entries again.
     let rejection = Message {
@@ -157,7 +157,7 @@ fn the_entries_of_an_append_always_follow_its_previous_index() {
     for message in [message(MessageType::MsgHeartbeatResp, 2, 2), rejection] {
         leader.receive(message).unwrap();
     }
-    let appends: Vec<_> = (leader.out().into_iter())
+    let appends: Vec<_> = (leader.drain().into_iter())
         .filter_map(|output| match output {
             Output::Send { message, .. } if message.kind() == Ok(MessageType::MsgApp) => {
                 Some((message.index, message.entries.first().map(|it| it.index)))
@@ -190,11 +190,11 @@ fn entries_that_were_committed_before_they_arrived_are_applied_once_they_are_dur
 }
 
 #[test]
-fn an_answer_at_index_0_does_not_say_that_a_log_fits() {
+fn append_response_at_index_0_does_not_end_probing() {
     let mut leader = member(10);
     leader.elect();
     // What a member says to a leader of an earlier term.
-    leader.hear(message(MessageType::MsgAppResp, 2, 2));
+    leader.deliver(message(MessageType::MsgAppResp, 2, 2));
     let progress = leader.raw.raft.prs().get(2).unwrap();
     assert_eq!(
         (progress.state, progress.matched),
@@ -213,13 +213,13 @@ fn append(from: u64, term: u64, (index, log_term): (u64, u64), entries: Vec<Entr
 }
 
 #[test]
-fn a_write_acknowledges_nothing_that_replaced_its_entries_even_if_they_came_back() {
+fn earlier_write_does_not_acknowledge_overwritten_and_reappended_entries() {
     let mut follower = member(1);
     let accepted = (MessageType::MsgAppResp, 2);
-    follower.hear(append(2, 2, (1, 1), vec![entry(2, 2)]));
-    follower.hear(append(3, 3, (1, 1), vec![entry(2, 3)]));
+    follower.deliver(append(2, 2, (1, 1), vec![entry(2, 2)]));
+    follower.deliver(append(3, 3, (1, 1), vec![entry(2, 3)]));
     // The first leader is back, with the entry that it had.
-    follower.hear(append(2, 4, (1, 1), vec![entry(2, 2), entry(3, 4)]));
+    follower.deliver(append(2, 4, (1, 1), vec![entry(2, 2), entry(3, 4)]));
     let first = follower.written(1);
     assert!(
         sent(&first, 2).iter().all(|sent| *sent == accepted),
@@ -232,18 +232,18 @@ fn a_write_acknowledges_nothing_that_replaced_its_entries_even_if_they_came_back
 }
 
 #[test]
-fn nobody_asks_for_votes_with_a_log_that_is_not_durable() {
+fn vote_requests_wait_until_the_log_is_durable() {
     let mut follower = member(1);
-    follower.hear(append(2, 2, (1, 1), vec![entry(2, 2)]));
+    follower.deliver(append(2, 2, (1, 1), vec![entry(2, 2)]));
     let mut out = Vec::new();
     for _ in 0..20 {
         follower.tick();
-        out.extend(follower.out());
+        out.extend(follower.drain());
     }
     assert!(!follower.is_leader() && follower.leader().is_none());
     assert_eq!(sent(&out, 3), []);
-    let asked = follower.written(2);
-    assert_eq!(sent(&asked, 3)[0], (MessageType::MsgVote, 2));
+    let outputs = follower.written(2);
+    assert_eq!(sent(&outputs, 3)[0], (MessageType::MsgVote, 2));
 }
 
 /// The contexts of reads that are confirmed now, and those of the heartbeats that leave.
@@ -262,7 +262,7 @@ fn confirmed(member: &mut Consensus) -> (Vec<Bytes>, Vec<Bytes>) {
 }
 
 #[test]
-fn a_request_that_comes_twice_confirms_no_read_that_came_in_between() {
+fn duplicated_read_index_request_does_not_confirm_later_reads() {
     let mut leader = member(10);
     leader.elect();
     leader.written(2);
@@ -270,90 +270,90 @@ fn a_request_that_comes_twice_confirms_no_read_that_came_in_between() {
         index: 11,
         ..message(MessageType::MsgAppResp, 2, 2)
     };
-    leader.hear(caught_up);
+    leader.deliver(caught_up);
     assert!(leader.has_committed_in_term());
-    let asked = Message {
+    let request = Message {
         entries: vec![Entry::normal(0, 0, Bytes::from_static(b"first"))],
         ..message(MessageType::MsgReadIndex, 2, 0)
     };
-    leader.receive(asked.clone()).unwrap();
+    leader.receive(request.clone()).unwrap();
     let (_, rounds) = confirmed(&mut leader);
-    let answer = |from, context: &Bytes| Message {
+    let response = |from, context: &Bytes| Message {
         context: context.clone(),
         ..message(MessageType::MsgHeartbeatResp, from, 2)
     };
-    let told = leader.hear(answer(3, &rounds[0]));
-    let of_follower = told.iter().find_map(|output| match output {
+    let outputs = leader.deliver(response(3, &rounds[0]));
+    let follower_entry = outputs.iter().find_map(|output| match output {
         Output::Send { to, message } if to.0 == 2 => message.entries.first(),
         _ => None,
     });
-    assert_eq!(of_follower.unwrap().payload(), &b"first"[..]);
+    assert_eq!(follower_entry.unwrap().payload(), &b"first"[..]);
 
     leader.read_index(b"second".to_vec());
-    leader.receive(asked).unwrap();
+    leader.receive(request).unwrap();
     let (_, later) = confirmed(&mut leader);
     // Sent before the second read came.
-    leader.receive(answer(2, &rounds[0])).unwrap();
+    leader.receive(response(2, &rounds[0])).unwrap();
     assert_eq!(confirmed(&mut leader).0, Vec::<Bytes>::new());
-    leader.receive(answer(2, &later[0])).unwrap();
+    leader.receive(response(2, &later[0])).unwrap();
     assert_eq!(confirmed(&mut leader).0, [&b"second"[..]]);
 }
 
 #[test]
-fn a_commit_is_told_with_the_next_entries_or_to_who_waits_for_it() {
+fn commit_index_is_piggybacked_unless_a_follower_waits() {
     let mut leader = member(1);
     leader.elect();
     // Of each message: (receiver, entries, commit index).
-    let told = |leader: &mut Consensus, now: Time| {
-        leader.tell_committed(now);
-        let out = leader.out().into_iter();
-        let told = out.filter_map(|output| match output {
+    let notified = |leader: &mut Consensus, now: Time| {
+        leader.notify_commit(now);
+        let out = leader.drain().into_iter();
+        let notified = out.filter_map(|output| match output {
             Output::Send { to, message } => Some((to.0, message.entries.len(), message.commit)),
             _ => None,
         });
-        let mut told: Vec<_> = told.collect();
-        told.sort_unstable();
-        told
+        let mut notified: Vec<_> = notified.collect();
+        notified.sort_unstable();
+        notified
     };
     let commit = |leader: &mut Consensus, write: u64, index: u64| {
         leader.written(write);
         for from in [2, 3] {
-            leader.hear(Message {
+            leader.deliver(Message {
                 index,
                 ..message(MessageType::MsgAppResp, from, 2)
             });
         }
         assert_eq!(leader.committed(), Index(index));
     };
-    let begun = Time(0);
+    let start = Time(0);
     commit(&mut leader, 2, 2);
-    assert_eq!(told(&mut leader, begun), []);
+    assert_eq!(notified(&mut leader, start), []);
     assert!(leader.propose(vec![Proposal::Request(Bytes::from_static(b"own"))]));
-    assert_eq!(told(&mut leader, begun), [(2, 1, 2), (3, 1, 2)]);
-    assert_eq!(leader.tell_due(), Time::NEVER);
+    assert_eq!(notified(&mut leader, start), [(2, 1, 2), (3, 1, 2)]);
+    assert_eq!(leader.notify_deadline(), Time::NEVER);
 
     commit(&mut leader, 3, 3);
-    assert_eq!(told(&mut leader, begun), []);
-    let due = leader.tell_due();
-    assert!(due.since(begun) < Duration::from_millis(1));
-    assert_eq!(told(&mut leader, due), [(2, 0, 3), (3, 0, 3)]);
-    assert_eq!(leader.tell_due(), Time::NEVER);
+    assert_eq!(notified(&mut leader, start), []);
+    let due = leader.notify_deadline();
+    assert!(due.since(start) < Duration::from_millis(1));
+    assert_eq!(notified(&mut leader, due), [(2, 0, 3), (3, 0, 3)]);
+    assert_eq!(leader.notify_deadline(), Time::NEVER);
 
-    leader.hear(Message {
+    leader.deliver(Message {
         entries: vec![Entry::normal(0, 0, Bytes::from_static(b"passed on"))],
         ..message(MessageType::MsgProp, 2, 0)
     });
     commit(&mut leader, 4, 4);
-    assert_eq!(told(&mut leader, begun), [(2, 0, 4)]);
-    assert_eq!(told(&mut leader, begun), []);
-    assert_eq!(told(&mut leader, due), [(2, 0, 4), (3, 0, 4)]);
+    assert_eq!(notified(&mut leader, start), [(2, 0, 4)]);
+    assert_eq!(notified(&mut leader, start), []);
+    assert_eq!(notified(&mut leader, due), [(2, 0, 4), (3, 0, 4)]);
 }
 
 #[test]
-fn entries_that_are_kept_and_cannot_be_read_are_not_asked_for_again() {
+fn unreadable_entries_are_not_requested_again() {
     let mut member = member(9);
     member.raw.mut_store().shrink(7, 0);
-    member.kept_from = Index(3);
+    member.retained_from = Index(3);
     member.on_entries_read(Index(2), Vec::new());
     assert_eq!(member.first_index(), Index(3), "these were purged");
     member.on_entries_read(Index(3), Vec::new());

@@ -14,7 +14,7 @@
 //! timeout. This module proposes nothing itself, deletes no key, and never reads a clock.
 
 #[cfg(test)]
-mod never_early;
+mod property_tests;
 mod schedule;
 #[cfg(test)]
 mod tests;
@@ -117,42 +117,42 @@ struct Lease {
     /// When to note the remaining TTL; [`Time::NEVER`] when it is not to be noted.
     checkpoint_at: Time,
     /// Notes and what takes them back that are on their way through the log.
-    underway: Underway,
+    in_flight: InFlightCheckpoints,
 }
 
 /// The checkpoints of a lease that were handed out to be proposed, and may still be applied. One that was dropped on
 /// the way is never seen again, so the counts may be too high (a renewal then asks for one clearing too many), but
 /// they are never too low.
 #[derive(Clone, Copy, Debug, Default)]
-struct Underway {
+struct InFlightCheckpoints {
     /// Notes of what is left.
-    notes: u32,
+    updates: u32,
     /// Clearings, which take a note back.
-    clearings: u32,
+    clears: u32,
     /// How many of the clearings are in the log before the newest of the notes, so that they do not take it back.
-    before_newest_note: u32,
+    clears_before_last_update: u32,
 }
 
-impl Underway {
-    fn note(&mut self) {
-        self.notes += 1;
-        self.before_newest_note = self.clearings;
+impl InFlightCheckpoints {
+    fn on_update_proposed(&mut self) {
+        self.updates += 1;
+        self.clears_before_last_update = self.clears;
     }
 
-    fn clear(&mut self) {
-        self.clearings += 1;
+    fn on_clear_proposed(&mut self) {
+        self.clears += 1;
     }
 
-    fn applied(&mut self, remaining_ttl: i64) {
+    fn on_applied(&mut self, remaining_ttl: i64) {
         if remaining_ttl > 0 {
-            self.notes = self.notes.saturating_sub(1);
+            self.updates = self.updates.saturating_sub(1);
             return;
         }
-        self.clearings = self.clearings.saturating_sub(1);
-        if self.before_newest_note > 0 {
-            self.before_newest_note -= 1;
+        self.clears = self.clears.saturating_sub(1);
+        if self.clears_before_last_update > 0 {
+            self.clears_before_last_update -= 1;
         } else {
-            self.notes = 0;
+            self.updates = 0;
         }
     }
 }
@@ -164,7 +164,7 @@ impl Lease {
             remaining_ttl,
             expiry: Time::NEVER,
             checkpoint_at: Time::NEVER,
-            underway: Underway::default(),
+            in_flight: InFlightCheckpoints::default(),
         }
     }
 }
@@ -235,7 +235,7 @@ impl Lessor {
         }
         let ttl = ttl.max(self.config.ttl_min);
         self.leases.insert(id, Lease::new(ttl, 0));
-        self.start(now, id, ttl);
+        self.schedule_expiry(now, id, ttl);
         Ok(ttl)
     }
 
@@ -245,7 +245,7 @@ impl Lessor {
         if let Some(schedule) = &mut self.schedule {
             schedule.remove(id, lease.expiry, lease.checkpoint_at);
         }
-        let attached = self.attachments.extract_if(keys_of(id), |_| true);
+        let attached = self.attachments.extract_if(attachment_range(id), |_| true);
         Ok(attached.map(|(_, key)| Bytes::from(key)).collect())
     }
 
@@ -255,7 +255,7 @@ impl Lessor {
             return;
         };
         lease.remaining_ttl = remaining_ttl;
-        lease.underway.applied(remaining_ttl);
+        lease.in_flight.on_applied(remaining_ttl);
         self.schedule_checkpoint(now, id);
     }
 
@@ -281,7 +281,9 @@ impl Lessor {
 
     /// The keys of a lease, in byte order.
     pub fn keys(&self, id: LeaseId) -> impl Iterator<Item = &[u8]> {
-        self.attachments.range(keys_of(id)).map(|(_, key)| &**key)
+        self.attachments
+            .range(attachment_range(id))
+            .map(|(_, key)| &**key)
     }
 
     /// Renews a lease.
@@ -295,8 +297,8 @@ impl Lessor {
         if lease.expiry <= now {
             return Renewal::Expired;
         }
-        if lease.remaining_ttl > 0 || lease.underway.notes > 0 {
-            lease.underway.clear();
+        if lease.remaining_ttl > 0 || lease.in_flight.updates > 0 {
+            lease.in_flight.on_clear_proposed();
             return Renewal::ClearFirst(pb::LeaseCheckpoint {
                 id: id.0,
                 remaining_ttl: 0,
@@ -311,8 +313,8 @@ impl Lessor {
 
     /// Whether what [`Renewal::ClearFirst`] has asked for is on its way, behind the newest note.
     pub fn is_clearing(&self, id: LeaseId) -> bool {
-        let underway = self.leases.get(&id).map(|lease| lease.underway);
-        underway.is_some_and(|it| it.clearings > it.before_newest_note)
+        let in_flight = self.leases.get(&id).map(|lease| lease.in_flight);
+        in_flight.is_some_and(|it| it.clears > it.clears_before_last_update)
     }
 
     /// What is left of a lease, with its keys if wanted; the header is the caller's. The seconds are truncated, and
@@ -368,20 +370,20 @@ impl Lessor {
         let ttl_min = self.config.ttl_min;
         let base = now.after(extend);
         let row = |(id, lease): (&LeaseId, &Lease)| {
-            (base.after(seconds(lease.left_at_promotion(ttl_min))), *id)
+            (base.after(seconds(lease.ttl_at_promotion(ttl_min))), *id)
         };
         let mut expiries: Vec<_> = self.leases.iter().map(row).collect();
         expiries.sort_unstable();
-        spread(&mut expiries);
+        spread_expiries(&mut expiries);
         let mut schedule = Schedule::new(now, &expiries);
         // By id again, to go through the leases side by side: a million look-ups would take longer than an election.
         expiries.sort_unstable_by_key(|(_, id)| *id);
         for ((id, lease), (expiry, _)) in self.leases.iter_mut().zip(expiries) {
-            let noted = self.config.checkpoint
-                && seconds(lease.left_at_promotion(ttl_min)) > CHECKPOINT_INTERVAL;
+            let needs_checkpoint = self.config.checkpoint
+                && seconds(lease.ttl_at_promotion(ttl_min)) > CHECKPOINT_INTERVAL;
             lease.expiry = expiry;
-            lease.underway = Underway::default();
-            lease.checkpoint_at = if noted {
+            lease.in_flight = InFlightCheckpoints::default();
+            lease.checkpoint_at = if needs_checkpoint {
                 now.after(CHECKPOINT_INTERVAL)
             } else {
                 Time::NEVER
@@ -424,8 +426,8 @@ impl Lessor {
         let Some(schedule) = &mut self.schedule else {
             return Vec::new();
         };
-        let mut notes = Vec::new();
-        while notes.len() < CHECKPOINTS_PER_ENTRY {
+        let mut checkpoints = Vec::new();
+        while checkpoints.len() < CHECKPOINTS_PER_ENTRY {
             let Some(id) = schedule.next_checkpoint(now) else {
                 break;
             };
@@ -437,14 +439,14 @@ impl Lessor {
             let remaining_ttl =
                 i64::try_from(left.as_nanos().div_ceil(1_000_000_000)).expect("a TTL fits");
             if !left.is_zero() && remaining_ttl < lease.ttl {
-                lease.underway.note();
-                notes.push(pb::LeaseCheckpoint {
+                lease.in_flight.on_update_proposed();
+                checkpoints.push(pb::LeaseCheckpoint {
                     id: id.0,
                     remaining_ttl,
                 });
             }
         }
-        notes
+        checkpoints
     }
 
     /// When [`Lessor::expired`] or [`Lessor::due_checkpoints`] has something to say at the latest.
@@ -456,9 +458,9 @@ impl Lessor {
 
     /// Checks every invariant; panics with the name of the one that does not hold.
     pub fn check(&self) {
-        for (id, Lease { underway, .. }) in &self.leases {
+        for (id, Lease { in_flight, .. }) in &self.leases {
             assert!(
-                underway.before_newest_note <= underway.clearings,
+                in_flight.clears_before_last_update <= in_flight.clears,
                 "clearings_before_a_note_are_underway: {id:?}"
             );
         }
@@ -479,7 +481,7 @@ impl Lessor {
     }
 
     /// Gives a new lease its expiry.
-    fn start(&mut self, now: Time, id: LeaseId, ttl: i64) {
+    fn schedule_expiry(&mut self, now: Time, id: LeaseId, ttl: i64) {
         let Some(schedule) = &mut self.schedule else {
             return;
         };
@@ -500,9 +502,9 @@ impl Lessor {
             .leases
             .get_mut(&id)
             .expect("only a lease that exists is noted");
-        let wanted = self.config.checkpoint
-            && seconds(lease.left_at_promotion(self.config.ttl_min)) > CHECKPOINT_INTERVAL;
-        let at = if wanted {
+        let needs_checkpoint = self.config.checkpoint
+            && seconds(lease.ttl_at_promotion(self.config.ttl_min)) > CHECKPOINT_INTERVAL;
+        let at = if needs_checkpoint {
             now.after(CHECKPOINT_INTERVAL)
         } else {
             Time::NEVER
@@ -514,7 +516,7 @@ impl Lessor {
 
 impl Lease {
     /// What a new leader must still grant, in seconds.
-    fn left_at_promotion(&self, ttl_min: i64) -> i64 {
+    fn ttl_at_promotion(&self, ttl_min: i64) -> i64 {
         if self.remaining_ttl > 0 {
             self.remaining_ttl
         } else {
@@ -525,7 +527,7 @@ impl Lease {
 
 /// Delays expiries (which are sorted) so that no more than [`EXPIRIES_PER_SECOND`] fall into any second: many leases
 /// of one TTL would otherwise pile up a TTL after each election.
-fn spread(expiries: &mut [(Time, LeaseId)]) {
+fn spread_expiries(expiries: &mut [(Time, LeaseId)]) {
     for at in EXPIRIES_PER_SECOND..expiries.len() {
         let earliest = expiries[at - EXPIRIES_PER_SECOND]
             .0
@@ -535,7 +537,7 @@ fn spread(expiries: &mut [(Time, LeaseId)]) {
 }
 
 /// The run of the attachments that belongs to a lease: they are ordered by lease, then by key.
-fn keys_of(id: LeaseId) -> impl RangeBounds<(LeaseId, Box<[u8]>)> {
+fn attachment_range(id: LeaseId) -> impl RangeBounds<(LeaseId, Box<[u8]>)> {
     let end = id.0.checked_add(1).map_or(Bound::Unbounded, |next| {
         Bound::Excluded((LeaseId(next), Box::default()))
     });

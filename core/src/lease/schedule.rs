@@ -129,11 +129,11 @@ impl Schedule {
     pub(super) fn deadline(&self) -> Time {
         let checkpoint = self.checkpoints.first().map_or(Time::NEVER, |(at, _)| *at);
         let retry = self.revoking.values().min().copied().unwrap_or(Time::NEVER);
-        let room = self.revoking.len() < REVOKES_IN_FLIGHT_MAX;
+        let has_capacity = self.revoking.len() < REVOKES_IN_FLIGHT_MAX;
         let expiry = self
             .expiries
             .first()
-            .filter(|_| room)
+            .filter(|_| has_capacity)
             .map_or(Time::NEVER, |(at, _)| *at);
         let revoke = retry.min(expiry);
         let revoke = if self.window_left == 0 {
@@ -146,16 +146,16 @@ impl Schedule {
 
     /// Checks the schedule against the leases: id, expiry, moment of the next note.
     pub(super) fn check(&self, leases: impl Iterator<Item = (LeaseId, Time, Time)>) {
-        let (mut count, mut notes) = (0, 0);
+        let (mut count, mut checkpoint_count) = (0, 0);
         for (id, expiry, checkpoint_at) in leases {
             count += 1;
-            let waits = self.expiries.contains(&(expiry, id));
+            let is_waiting = self.expiries.contains(&(expiry, id));
             assert!(
-                waits != self.revoking.contains_key(&id),
+                is_waiting != self.revoking.contains_key(&id),
                 "lease_waits_or_is_revoked: {id:?}"
             );
             if checkpoint_at != Time::NEVER {
-                notes += 1;
+                checkpoint_count += 1;
                 assert!(
                     self.checkpoints.contains(&(checkpoint_at, id)),
                     "lease_note_is_scheduled: {id:?}"
@@ -167,7 +167,11 @@ impl Schedule {
             count,
             "schedule_knows_no_other_lease"
         );
-        assert_eq!(self.checkpoints.len(), notes, "notes_are_of_leases");
+        assert_eq!(
+            self.checkpoints.len(),
+            checkpoint_count,
+            "notes_are_of_leases"
+        );
         assert!(
             self.revoking.len() <= REVOKES_IN_FLIGHT_MAX,
             "revokes_in_flight_are_bounded"

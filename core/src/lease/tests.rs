@@ -3,7 +3,7 @@
 use super::*;
 
 /// How much an election adds to each lease.
-pub(super) const ELECTION: Duration = Duration::from_secs(1);
+pub(super) const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) fn at(ms: u64) -> Time {
     Time(ms * 1_000_000)
@@ -14,11 +14,11 @@ pub(super) fn leader(checkpoint: bool) -> Lessor {
         ttl_min: 2,
         checkpoint,
     });
-    lessor.promote(at(0), ELECTION);
+    lessor.promote(at(0), ELECTION_TIMEOUT);
     lessor
 }
 
-fn ids(lessor: &mut Lessor, ms: u64) -> Vec<i64> {
+fn expired_ids(lessor: &mut Lessor, ms: u64) -> Vec<i64> {
     lessor
         .expired(at(ms), usize::MAX)
         .into_iter()
@@ -41,7 +41,7 @@ fn ttl_min_is_one_and_a_half_elections_rounded_up() {
 }
 
 #[test]
-fn grant_answers_what_etcd_answers() {
+fn grant_results_match_etcd() {
     let mut lessor = Lessor::default();
     assert_eq!(
         lessor.grant(at(0), LeaseId(0), 10),
@@ -65,7 +65,7 @@ fn grant_answers_what_etcd_answers() {
 }
 
 #[test]
-fn revoke_answers_the_keys_in_byte_order_and_no_others() {
+fn revoke_returns_only_the_attached_keys_in_byte_order() {
     let mut lessor = Lessor::default();
     for id in [i64::MIN, -1, 1, 2, i64::MAX] {
         lessor.grant(at(0), LeaseId(id), 10).unwrap();
@@ -99,42 +99,42 @@ fn revoke_answers_the_keys_in_byte_order_and_no_others() {
 }
 
 #[test]
-fn only_the_leader_lets_leases_expire() {
+fn leases_expire_only_on_the_leader() {
     let mut lessor = Lessor::default();
     lessor.grant(at(0), LeaseId(1), 5).unwrap();
     assert_eq!(lessor.deadline(), Time::NEVER);
-    assert!(ids(&mut lessor, 1_000_000).is_empty());
+    assert!(expired_ids(&mut lessor, 1_000_000).is_empty());
     assert_eq!(lessor.renew(at(0), LeaseId(1)), Renewal::NotLeader);
     assert_eq!(
         lessor.time_to_live(at(0), LeaseId(1), false),
         Err(RequestError::LeaderChanged)
     );
 
-    lessor.promote(at(1_000_000), ELECTION);
+    lessor.promote(at(1_000_000), ELECTION_TIMEOUT);
     assert_eq!(
         lessor.deadline(),
         at(1_006_000),
         "the whole TTL and an election timeout"
     );
-    assert!(ids(&mut lessor, 1_005_999).is_empty());
-    assert_eq!(ids(&mut lessor, 1_006_000), [1]);
+    assert!(expired_ids(&mut lessor, 1_005_999).is_empty());
+    assert_eq!(expired_ids(&mut lessor, 1_006_000), [1]);
 
     lessor.demote();
     assert_eq!(lessor.deadline(), Time::NEVER);
-    assert!(ids(&mut lessor, 2_000_000).is_empty());
-    lessor.promote(at(3_000_000), ELECTION);
-    assert!(ids(&mut lessor, 3_005_999).is_empty());
+    assert!(expired_ids(&mut lessor, 2_000_000).is_empty());
+    lessor.promote(at(3_000_000), ELECTION_TIMEOUT);
+    assert!(expired_ids(&mut lessor, 3_005_999).is_empty());
     lessor.check();
 }
 
 #[test]
-fn renewal_starts_the_ttl_anew() {
+fn renewal_resets_the_ttl() {
     let mut lessor = leader(false);
     lessor.grant(at(0), LeaseId(1), 5).unwrap();
     assert_eq!(lessor.renew(at(4_999), LeaseId(1)), Renewal::Renewed(5));
     assert_eq!(lessor.renew(at(0), LeaseId(2)), Renewal::Unknown);
-    assert!(ids(&mut lessor, 9_998).is_empty());
-    assert_eq!(ids(&mut lessor, 9_999), [1]);
+    assert!(expired_ids(&mut lessor, 9_998).is_empty());
+    assert_eq!(expired_ids(&mut lessor, 9_999), [1]);
     assert_eq!(lessor.renew(at(9_999), LeaseId(1)), Renewal::Expired);
     lessor.check();
     lessor.revoke(LeaseId(1)).unwrap();
@@ -143,7 +143,7 @@ fn renewal_starts_the_ttl_anew() {
 }
 
 #[test]
-fn expired_lease_cannot_be_renewed_even_before_it_is_handed_out() {
+fn expired_lease_cannot_be_renewed_before_its_revocation_is_proposed() {
     let mut lessor = leader(false);
     lessor.grant(at(0), LeaseId(1), 5).unwrap();
     assert_eq!(lessor.renew(at(5_000), LeaseId(1)), Renewal::Expired);
@@ -154,15 +154,15 @@ fn time_to_live_is_truncated_and_unknown_is_minus_one() {
     let mut lessor = leader(false);
     lessor.grant(at(0), LeaseId(7), 10).unwrap();
     lessor.attach(LeaseId(7), "k");
-    let ask = |ms, keys| {
+    let query = |ms, keys| {
         let response = lessor.time_to_live(at(ms), LeaseId(7), keys).unwrap();
         (response.ttl, response.granted_ttl, response.keys)
     };
-    assert_eq!(ask(0, false), (10, 10, vec![]));
-    assert_eq!(ask(1, true), (9, 10, vec![Bytes::from_static(b"k")]));
-    assert_eq!(ask(9_999, false).0, 0);
-    assert_eq!(ask(10_999, false).0, 0);
-    assert_eq!(ask(11_000, false).0, -1);
+    assert_eq!(query(0, false), (10, 10, vec![]));
+    assert_eq!(query(1, true), (9, 10, vec![Bytes::from_static(b"k")]));
+    assert_eq!(query(9_999, false).0, 0);
+    assert_eq!(query(10_999, false).0, 0);
+    assert_eq!(query(11_000, false).0, -1);
     let unknown = lessor.time_to_live(at(0), LeaseId(8), true).unwrap();
     assert_eq!(
         unknown,
@@ -183,7 +183,7 @@ fn leases_are_ordered_by_remaining_time_on_the_leader_and_by_id_elsewhere() {
     assert_eq!(lessor.leases(), [2, 4, 3, 1].map(LeaseId));
     lessor.renew(at(9_000), LeaseId(2));
     assert_eq!(
-        ids(&mut lessor, 10_000),
+        expired_ids(&mut lessor, 10_000),
         [4],
         "and one that is being revoked is still listed"
     );
@@ -193,26 +193,26 @@ fn leases_are_ordered_by_remaining_time_on_the_leader_and_by_id_elsewhere() {
 }
 
 #[test]
-fn revocations_are_paced_and_tried_again() {
+fn revocations_are_rate_limited_and_retried() {
     let mut lessor = leader(false);
     for id in 1..=2000 {
         lessor.grant(at(0), LeaseId(id), 2).unwrap();
     }
-    assert_eq!(ids(&mut lessor, 2_000).len(), REVOKES_IN_FLIGHT_MAX);
-    assert_eq!(ids(&mut lessor, 2_000).len(), 0);
+    assert_eq!(expired_ids(&mut lessor, 2_000).len(), REVOKES_IN_FLIGHT_MAX);
+    assert_eq!(expired_ids(&mut lessor, 2_000).len(), 0);
     assert_eq!(
         lessor.deadline(),
         at(5_000),
         "nothing but a retry while all revocations are in flight"
     );
     assert_eq!(
-        ids(&mut lessor, 5_000),
+        expired_ids(&mut lessor, 5_000),
         (1..=16).collect::<Vec<_>>(),
         "none was applied: tried again"
     );
 
     // Applied at once, the window is the limit.
-    let mut handed_out = 16;
+    let mut proposed = 16;
     for id in 1..=16 {
         lessor.revoke(LeaseId(id)).unwrap();
     }
@@ -221,13 +221,13 @@ fn revocations_are_paced_and_tried_again() {
         if due.is_empty() {
             break;
         }
-        handed_out += due.len();
+        proposed += due.len();
         for id in due {
             lessor.revoke(id).unwrap();
         }
         lessor.check();
     }
-    assert_eq!(handed_out, REVOKES_PER_WINDOW);
+    assert_eq!(proposed, REVOKES_PER_WINDOW);
     assert_eq!(lessor.deadline(), at(5_500));
     assert_eq!(
         lessor.expired(at(5_500), 7).len(),
@@ -237,16 +237,16 @@ fn revocations_are_paced_and_tried_again() {
 }
 
 #[test]
-fn revoking_makes_room_for_the_next() {
+fn applied_revocation_frees_an_in_flight_slot() {
     let mut lessor = leader(false);
     for id in 1..=17 {
         lessor.grant(at(0), LeaseId(id), 2).unwrap();
     }
-    assert_eq!(ids(&mut lessor, 2_000).len(), 16);
+    assert_eq!(expired_ids(&mut lessor, 2_000).len(), 16);
     assert_eq!(lessor.deadline(), at(5_000));
     lessor.revoke(LeaseId(3)).unwrap();
     assert!(lessor.deadline() <= at(2_000));
-    assert_eq!(ids(&mut lessor, 2_000), [17]);
+    assert_eq!(expired_ids(&mut lessor, 2_000), [17]);
 }
 
 #[test]
@@ -255,7 +255,7 @@ fn leases_of_one_ttl_are_spread_after_an_election_and_never_shortened() {
     for id in 1..=3000 {
         lessor.grant(at(0), LeaseId(id), 60).unwrap();
     }
-    lessor.promote(at(0), ELECTION);
+    lessor.promote(at(0), ELECTION_TIMEOUT);
     lessor.check();
     let expiries: Vec<_> = lessor.leases.values().map(|lease| lease.expiry).collect();
     assert!(expiries.iter().all(|expiry| *expiry >= at(61_000)));
@@ -277,7 +277,7 @@ fn leases_of_one_ttl_are_spread_after_an_election_and_never_shortened() {
 }
 
 #[test]
-fn checkpoints_note_what_is_left_of_long_leases() {
+fn checkpoints_record_the_remaining_ttl_of_long_leases() {
     let mut lessor = leader(true);
     lessor.grant(at(0), LeaseId(1), 300).unwrap();
     lessor.grant(at(0), LeaseId(2), 301).unwrap();
@@ -285,10 +285,10 @@ fn checkpoints_note_what_is_left_of_long_leases() {
     assert_eq!(lessor.renew(at(1_000), LeaseId(1)), Renewal::Renewed(300));
     assert_eq!(lessor.deadline(), at(300_000));
     assert_eq!(lessor.due_checkpoints(at(299_999)), []);
-    let note = |id, remaining_ttl| pb::LeaseCheckpoint { id, remaining_ttl };
+    let checkpoint = |id, remaining_ttl| pb::LeaseCheckpoint { id, remaining_ttl };
     assert_eq!(
         lessor.due_checkpoints(at(300_000)),
-        [note(2, 1), note(3, 700)]
+        [checkpoint(2, 1), checkpoint(3, 700)]
     );
     assert_eq!(lessor.due_checkpoints(at(300_000)), []);
     lessor.check();
@@ -305,12 +305,12 @@ fn checkpoints_note_what_is_left_of_long_leases() {
             .collect::<Vec<_>>(),
         [0, 1, 700]
     );
-    assert_eq!(ids(&mut lessor, 301_000), [1, 2]);
-    assert_eq!(lessor.due_checkpoints(at(600_001)), [note(3, 400)]);
+    assert_eq!(expired_ids(&mut lessor, 301_000), [1, 2]);
+    assert_eq!(lessor.due_checkpoints(at(600_001)), [checkpoint(3, 400)]);
 }
 
 #[test]
-fn lease_just_renewed_is_noted_later() {
+fn checkpoint_is_skipped_right_after_a_renewal() {
     let mut lessor = leader(true);
     lessor.grant(at(0), LeaseId(3), 1000).unwrap();
     assert_eq!(
@@ -323,7 +323,7 @@ fn lease_just_renewed_is_noted_later() {
 }
 
 #[test]
-fn renewal_of_a_noted_lease_takes_the_note_back_first() {
+fn renewal_clears_an_applied_checkpoint_first() {
     let mut lessor = leader(true);
     lessor.grant(at(0), LeaseId(3), 1000).unwrap();
     lessor.checkpoint(at(300_000), LeaseId(3), 700);
@@ -359,14 +359,14 @@ fn renewal_of_a_noted_lease_takes_the_note_back_first() {
 }
 
 #[test]
-fn new_leader_believes_the_checkpoint() {
+fn new_leader_uses_the_checkpointed_ttl() {
     let mut lessor = Lessor::new(Config {
         ttl_min: 2,
         checkpoint: true,
     });
     lessor.grant(at(0), LeaseId(3), 1000).unwrap();
     lessor.checkpoint(at(0), LeaseId(3), 400);
-    lessor.promote(at(0), ELECTION);
+    lessor.promote(at(0), ELECTION_TIMEOUT);
     assert_eq!(
         lessor.time_to_live(at(0), LeaseId(3), false).unwrap().ttl,
         401
@@ -402,7 +402,7 @@ fn restored_lessor_equals_the_exported_one() {
 }
 
 #[test]
-fn renewal_waits_for_a_note_that_is_still_in_the_log() {
+fn renewal_waits_for_an_in_flight_checkpoint() {
     let mut lessor = leader(true);
     lessor.grant(at(0), LeaseId(3), 1000).unwrap();
     assert_eq!(lessor.due_checkpoints(at(300_000)).len(), 1);
@@ -426,21 +426,21 @@ fn renewal_waits_for_a_note_that_is_still_in_the_log() {
 /// Found by `lease_never_ends_early`: the clearing that an earlier renewal asked for was taken for one that comes after
 /// the note.
 #[test]
-fn renewal_waits_for_a_note_that_comes_after_a_clearing() {
+fn renewal_waits_for_a_checkpoint_proposed_after_a_clear() {
     let mut lessor = leader(true);
     lessor.grant(at(0), LeaseId(3), 1000).unwrap();
     assert_eq!(lessor.due_checkpoints(at(300_000)).len(), 1);
     lessor.checkpoint(at(300_001), LeaseId(3), 700);
-    let clearing = Renewal::ClearFirst(pb::LeaseCheckpoint {
+    let clear_first = Renewal::ClearFirst(pb::LeaseCheckpoint {
         id: 3,
         remaining_ttl: 0,
     });
-    assert_eq!(lessor.renew(at(599_999), LeaseId(3)), clearing);
+    assert_eq!(lessor.renew(at(599_999), LeaseId(3)), clear_first);
     assert!(lessor.is_clearing(LeaseId(3)));
     assert_eq!(lessor.due_checkpoints(at(600_001)).len(), 1);
     assert!(!lessor.is_clearing(LeaseId(3)), "it comes too early now");
     lessor.checkpoint(at(600_002), LeaseId(3), 0);
-    assert_eq!(lessor.renew(at(600_003), LeaseId(3)), clearing);
+    assert_eq!(lessor.renew(at(600_003), LeaseId(3)), clear_first);
     assert!(lessor.is_clearing(LeaseId(3)));
     lessor.checkpoint(at(600_004), LeaseId(3), 400);
     lessor.checkpoint(at(600_005), LeaseId(3), 0);
@@ -451,7 +451,7 @@ fn renewal_waits_for_a_note_that_comes_after_a_clearing() {
 }
 
 #[test]
-fn lost_checkpoints_do_not_hold_up_renewals() {
+fn dropped_checkpoints_do_not_block_renewals() {
     let mut lessor = leader(true);
     lessor.grant(at(0), LeaseId(3), 1000).unwrap();
     assert_eq!(lessor.due_checkpoints(at(300_000)).len(), 1);
@@ -461,10 +461,10 @@ fn lost_checkpoints_do_not_hold_up_renewals() {
         Renewal::ClearFirst(_)
     ));
     assert_eq!(lessor.due_checkpoints(at(600_000)).len(), 1);
-    let mut clearings = 0;
-    while let Renewal::ClearFirst(note) = lessor.renew(at(600_001), LeaseId(3)) {
-        lessor.checkpoint(at(600_001), LeaseId(3), note.remaining_ttl);
-        clearings += 1;
+    let mut clears = 0;
+    while let Renewal::ClearFirst(checkpoint) = lessor.renew(at(600_001), LeaseId(3)) {
+        lessor.checkpoint(at(600_001), LeaseId(3), checkpoint.remaining_ttl);
+        clears += 1;
     }
-    assert_eq!(clearings, 2);
+    assert_eq!(clears, 2);
 }

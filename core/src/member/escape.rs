@@ -17,7 +17,7 @@ pub(super) enum Part {
 
 impl Part {
     /// Whether the byte is printed as it is.
-    fn is_plain(self, byte: u8) -> bool {
+    fn is_unreserved(self, byte: u8) -> bool {
         let others: &[u8] = match self {
             Self::User => b"$&+,;=",
             Self::Host | Self::Zone => b"!$&'()*+,;=:[]<>\"",
@@ -32,7 +32,7 @@ impl Part {
     fn may_escape(self, escape: &str, byte: u8) -> bool {
         match self {
             Self::Host => !byte.is_ascii() || escape == "%25",
-            Self::Zone => escape == "%25" || byte == b' ' || Self::Host.is_plain(byte),
+            Self::Zone => escape == "%25" || byte == b' ' || Self::Host.is_unreserved(byte),
             Self::User | Self::Path | Self::Fragment => true,
         }
     }
@@ -61,7 +61,7 @@ pub(super) fn unescape(text: &str, part: Part) -> Result<Vec<u8>, String> {
             continue;
         }
         let is_host = matches!(part, Part::Host | Part::Zone);
-        if is_host && character.is_ascii() && !part.is_plain(character as u8) {
+        if is_host && character.is_ascii() && !part.is_unreserved(character as u8) {
             let shown = character.to_string();
             return Err(format!("invalid character {shown:?} in host name"));
         }
@@ -77,12 +77,12 @@ fn is_hexadecimal(escape: &str) -> bool {
 /// The text that stands for these bytes.
 pub(super) fn escape(bytes: &[u8], part: Part) -> Cow<'_, str> {
     if let Ok(text) = std::str::from_utf8(bytes)
-        && bytes.iter().all(|byte| part.is_plain(*byte))
+        && bytes.iter().all(|byte| part.is_unreserved(*byte))
     {
         return text.into();
     }
     let escaped = bytes.iter().map(|byte| {
-        if part.is_plain(*byte) {
+        if part.is_unreserved(*byte) {
             char::from(*byte).to_string()
         } else {
             format!("%{byte:02X}")
@@ -97,8 +97,8 @@ pub(super) fn escape(bytes: &[u8], part: Part) -> Cow<'_, str> {
 /// In Go's words.
 pub(super) fn canonical(text: &str, part: Part) -> Result<String, String> {
     let bytes = unescape(text, part)?;
-    let is_sound = |byte: u8| part.is_plain(byte) || b"!$&'()*+,;=:@[]%".contains(&byte);
-    if text.bytes().all(is_sound) {
+    let is_valid = |byte: u8| part.is_unreserved(byte) || b"!$&'()*+,;=:@[]%".contains(&byte);
+    if text.bytes().all(is_valid) {
         return Ok(text.to_owned());
     }
     Ok(escape(&bytes, part).into_owned())

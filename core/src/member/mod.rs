@@ -69,7 +69,7 @@ pub fn member_id(peer_urls: &[String], token: &str, added_unix_s: Option<i64>) -
     if let Some(seconds) = added_unix_s {
         text.push_str(&seconds.to_string());
     }
-    MemberId(first_eight(&Sha1::digest(text.as_bytes())))
+    MemberId(leading_u64(&Sha1::digest(text.as_bytes())))
 }
 
 /// The id of the cluster that these members found.
@@ -77,10 +77,10 @@ pub fn cluster_id(members: &[MemberId]) -> ClusterId {
     let mut ids: Vec<_> = members.iter().map(|member| member.0).collect();
     ids.sort_unstable();
     let bytes: Vec<u8> = ids.iter().flat_map(|id| id.to_be_bytes()).collect();
-    ClusterId(first_eight(&Sha1::digest(&bytes)))
+    ClusterId(leading_u64(&Sha1::digest(&bytes)))
 }
 
-fn first_eight(digest: &[u8]) -> u64 {
+fn leading_u64(digest: &[u8]) -> u64 {
     u64::from_be_bytes(digest[..8].try_into().expect("SHA-1 gives 20 bytes"))
 }
 
@@ -132,14 +132,14 @@ impl Membership {
 
     /// Raft's view of it.
     pub fn conf_state(&self) -> ConfState {
-        let of = |learner: bool| {
+        let ids_where_learner = |learner: bool| {
             let ids = self
                 .members
                 .values()
                 .filter(move |member| member.is_learner == learner);
             ids.map(|member| member.id.0).collect::<Vec<_>>()
         };
-        ConfState::simple(of(false), of(true))
+        ConfState::simple(ids_where_learner(false), ids_where_learner(true))
     }
 
     /// The members that this one connects to.
@@ -260,11 +260,11 @@ impl Membership {
 
 fn parse_context(change: &ConfChange) -> Result<(MemberRecord, Promotion), RequestError> {
     let context = change.context.as_deref().unwrap_or_default();
-    let refuse = |error: serde_json::Error| {
+    let invalid_context = |error: serde_json::Error| {
         RequestError::Other(format!("conf change context: {error}").into())
     };
-    let member = MemberRecord::from_json(context).map_err(refuse)?;
-    let promotion: Promotion = serde_json::from_slice(context).map_err(refuse)?;
+    let member = MemberRecord::from_json(context).map_err(invalid_context)?;
+    let promotion: Promotion = serde_json::from_slice(context).map_err(invalid_context)?;
     if member.id.0 != change.node_id {
         return Err(RequestError::Other(
             "the member ID in the conf change context does not match the node ID".into(),
@@ -355,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn a_removed_member_never_comes_back() {
+    fn removed_member_id_cannot_be_reused() {
         let mut membership = Membership::default();
         membership.apply(&add(1, "http://a", false), 1).unwrap();
         membership.apply(&add(2, "http://b", false), 1).unwrap();
@@ -373,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_changes_nothing() {
+    fn rejected_change_leaves_membership_unchanged() {
         let mut membership = Membership::default();
         membership.apply(&add(1, "http://a", false), 1).unwrap();
         membership.apply(&add(3, "http://l", true), 1).unwrap();

@@ -3,6 +3,7 @@
 //! Only major and minor count. A downgrade goes down one minor version at a time, as in etcd.
 
 use crate::checkpoint::Downgrade;
+pub use crate::compat::member_version::*;
 use crate::error::RequestError;
 
 /// Major and minor.
@@ -21,14 +22,14 @@ pub fn major_minor(version: &str) -> Option<MajorMinor> {
 /// # Errors
 /// If it is no version.
 pub fn downgrade_target(text: &str) -> Result<MajorMinor, RequestError> {
-    let refused = RequestError::WrongDowngradeVersionFormat;
-    whole_version(text)
-        .or_else(|| whole_version(&format!("{text}.0")))
-        .ok_or(refused)
+    let error = RequestError::WrongDowngradeVersionFormat;
+    parse_semver(text)
+        .or_else(|| parse_semver(&format!("{text}.0")))
+        .ok_or(error)
 }
 
 /// Three numbers, perhaps with a pre-release and metadata.
-fn whole_version(text: &str) -> Option<MajorMinor> {
+fn parse_semver(text: &str) -> Option<MajorMinor> {
     let (text, metadata) = text.split_once('+').unwrap_or((text, ""));
     let (numbers, release) = text.split_once('-').unwrap_or((text, ""));
     let is_identifier = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.');
@@ -44,7 +45,7 @@ fn whole_version(text: &str) -> Option<MajorMinor> {
 }
 
 /// Whether a cluster may go from one version to the other.
-pub fn is_one_down(from: MajorMinor, to: MajorMinor) -> bool {
+pub fn is_one_minor_lower(from: MajorMinor, to: MajorMinor) -> bool {
     from.0 == to.0 && from.1 == to.1 + 1
 }
 
@@ -55,12 +56,12 @@ pub fn is_one_down(from: MajorMinor, to: MajorMinor) -> bool {
 pub fn check_downgrade(
     cluster: MajorMinor,
     target: MajorMinor,
-    under_way: Option<&Downgrade>,
+    in_progress: Option<&Downgrade>,
 ) -> Result<(), RequestError> {
-    if !is_one_down(cluster, target) {
+    if !is_one_minor_lower(cluster, target) {
         return Err(RequestError::InvalidDowngradeTargetVersion);
     }
-    if under_way.is_some_and(|downgrade| downgrade.enabled) {
+    if in_progress.is_some_and(|downgrade| downgrade.enabled) {
         return Err(RequestError::DowngradeInProcess);
     }
     Ok(())
@@ -75,7 +76,8 @@ pub fn next_cluster_version(
     match downgrade.filter(|downgrade| downgrade.enabled) {
         Some(downgrade) => {
             let target = major_minor(&downgrade.target_version)?;
-            let is_possible = is_one_down(cluster, target) && is_one_down(lowest, target);
+            let is_possible =
+                is_one_minor_lower(cluster, target) && is_one_minor_lower(lowest, target);
             (target != cluster && is_possible).then_some(target)
         }
         None => (cluster < lowest).then_some(lowest),
@@ -94,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn a_target_has_two_numbers_or_three() {
+    fn downgrade_target_has_two_or_three_components() {
         for (text, want) in [
             ("3.6", Some((3, 6))),
             ("3.6.0", Some((3, 6))),
@@ -116,24 +118,24 @@ mod tests {
     #[test]
     fn a_downgrade_goes_one_minor_version_down_and_one_at_a_time() {
         let check =
-            |target, under_way: Option<&Downgrade>| check_downgrade((3, 7), target, under_way);
-        let over = Downgrade::default();
+            |target, in_progress: Option<&Downgrade>| check_downgrade((3, 7), target, in_progress);
+        let finished = Downgrade::default();
         let invalid = Err(RequestError::InvalidDowngradeTargetVersion);
         assert_eq!(check((3, 6), None), Ok(()));
-        assert_eq!(check((3, 6), Some(&over)), Ok(()));
+        assert_eq!(check((3, 6), Some(&finished)), Ok(()));
         for target in [(3, 5), (3, 7), (3, 8), (2, 6), (4, 6)] {
             assert_eq!(check(target, None), invalid, "{target:?}");
         }
-        let going = to("3.6.0");
-        assert_eq!(check((3, 5), Some(&going)), invalid, "this comes first");
+        let active = to("3.6.0");
+        assert_eq!(check((3, 5), Some(&active)), invalid, "this comes first");
         assert_eq!(
-            check((3, 6), Some(&going)),
+            check((3, 6), Some(&active)),
             Err(RequestError::DowngradeInProcess)
         );
     }
 
     #[test]
-    fn the_cluster_version_follows_the_lowest_member_and_goes_down_only_when_told() {
+    fn cluster_version_follows_the_lowest_member_and_drops_only_in_a_downgrade() {
         let next = next_cluster_version;
         assert_eq!(next((3, 0), (3, 7), None), Some((3, 7)));
         assert_eq!(next((3, 7), (3, 7), None), None);

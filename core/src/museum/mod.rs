@@ -5,18 +5,22 @@
 //! the binary (`core/tests/museum.rs`).
 
 #[cfg(feature = "museum")]
-mod catalogue;
+mod catalog;
 #[cfg(feature = "museum")]
 mod mutants;
 #[cfg(feature = "museum")]
 mod switch;
 
 #[cfg(feature = "museum")]
-pub use catalogue::{CATALOGUE, Exhibit, find};
+pub use crate::compat::museum::*;
+#[cfg(feature = "museum")]
+pub use catalog::{BugInfo, CATALOG, find};
 #[cfg(feature = "museum")]
 pub use mutants::{Effect, plant_mutant, planted_mutant, survey};
 #[cfg(feature = "museum")]
-pub use switch::{on_event, plant, plant_everywhere, planted, present, strikes, with_strikes};
+pub use switch::{
+    active_bug, inject, inject_globally, on_event, planted, strikes, with_trigger_limit,
+};
 
 /// A bug, named for what it does; `catalogue.rs` tells where each was met.
 #[expect(missing_docs, reason = "the catalogue says what each of them is")]

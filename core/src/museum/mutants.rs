@@ -5,16 +5,16 @@ use std::panic::{self, AssertUnwindSafe};
 use std::sync::atomic::{AtomicU32, Ordering};
 
 /// Stands for no mutant.
-const NOTHING: u32 = u32::MAX;
+const NO_MUTANT: u32 = u32::MAX;
 /// None is on, and where each of them sits it is looked at what it would change.
 const SURVEY: u32 = u32::MAX - 1;
 
 /// The mutant that threads begin with.
-static MUTANT_EVERYWHERE: AtomicU32 = AtomicU32::new(NOTHING);
+static DEFAULT_MUTANT: AtomicU32 = AtomicU32::new(NO_MUTANT);
 
 thread_local! {
     /// The number of the mutant that is on.
-    static MUTANT: Cell<u32> = Cell::new(MUTANT_EVERYWHERE.load(Ordering::Relaxed));
+    static MUTANT: Cell<u32> = Cell::new(DEFAULT_MUTANT.load(Ordering::Relaxed));
     /// What the survey has found of each, by number.
     static EFFECTS: RefCell<Vec<Effect>> = const { RefCell::new(Vec::new()) };
 }
@@ -34,16 +34,16 @@ pub enum Effect {
 /// Whether this mutant is on. `differs` tells whether its result differs from the one that it replaces.
 #[inline]
 pub fn planted_mutant(number: u32, differs: impl FnOnce() -> bool) -> bool {
-    let on = MUTANT.get();
-    if on == SURVEY {
-        look(number, differs);
+    let active = MUTANT.get();
+    if active == SURVEY {
+        record_effect(number, differs);
     }
-    on == number
+    active == number
 }
 
 /// Switches a mutant on, for this thread and all that have not begun yet.
 pub fn plant_mutant(number: u32) {
-    MUTANT_EVERYWHERE.store(number, Ordering::Relaxed);
+    DEFAULT_MUTANT.store(number, Ordering::Relaxed);
     MUTANT.set(number);
 }
 
@@ -51,28 +51,28 @@ pub fn plant_mutant(number: u32) {
 pub fn survey<T>(run: impl FnOnce() -> T) -> (T, Vec<Effect>) {
     EFFECTS.take();
     let before = MUTANT.replace(SURVEY);
-    let done = run();
+    let result = run();
     MUTANT.set(before);
-    (done, EFFECTS.take())
+    (result, EFFECTS.take())
 }
 
 #[cold]
-fn look(number: u32, differs: impl FnOnce() -> bool) {
-    let place = number as usize;
-    let known = EFFECTS.with_borrow(|effects| effects.get(place).copied());
+fn record_effect(number: u32, differs: impl FnOnce() -> bool) {
+    let index = number as usize;
+    let known = EFFECTS.with_borrow(|effects| effects.get(index).copied());
     if known == Some(Effect::Different) {
         return;
     }
     // What looks may come to other mutants, which matter only where the core itself comes to them.
-    MUTANT.set(NOTHING);
+    MUTANT.set(NO_MUTANT);
     // An operand that is not evaluated otherwise may well panic, and would do so with the mutant.
     let is_different = panic::catch_unwind(AssertUnwindSafe(differs)).unwrap_or(true);
     MUTANT.set(SURVEY);
     EFFECTS.with_borrow_mut(|effects| {
-        if effects.len() <= place {
-            effects.resize(place + 1, Effect::Unreached);
+        if effects.len() <= index {
+            effects.resize(index + 1, Effect::Unreached);
         }
-        effects[place] = match is_different {
+        effects[index] = match is_different {
             true => Effect::Different,
             false => Effect::Same,
         };
@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_survey_tells_what_would_differ_and_changes_nothing() {
+    fn survey_records_effects_without_enabling_mutants() {
         let (is_on, effects) = survey(|| {
             let never = planted_mutant(1, || false) || planted_mutant(3, || panic!("unguarded"));
             never || planted_mutant(2, || true) || planted_mutant(2, || false)

@@ -13,24 +13,24 @@ const SHIFTS: [u32; usize::BITS as usize] = {
     let mut shifts = [ONE >> 8; usize::BITS as usize];
     let mut n = 1;
     while n < shifts.len() {
-        shifts[n] = product(shifts[n - 1], shifts[n - 1]);
+        shifts[n] = multiply(shifts[n - 1], shifts[n - 1]);
         n += 1;
     }
     shifts
 };
 
 /// The checksum of two parts, of which the second one has this length.
-pub(super) fn join(first: u32, second: u32, second_len: usize) -> u32 {
+pub(super) fn combine(first: u32, second: u32, second_len: usize) -> u32 {
     let mut shifted = first;
     let mut rest = second_len;
     while rest > 0 {
-        shifted = product(shifted, SHIFTS[rest.trailing_zeros() as usize]);
+        shifted = multiply(shifted, SHIFTS[rest.trailing_zeros() as usize]);
         rest &= rest - 1;
     }
     shifted ^ second
 }
 
-const fn product(left: u32, right: u32) -> u32 {
+const fn multiply(left: u32, right: u32) -> u32 {
     let (mut sum, mut shifted, mut bit) = (0, right, ONE);
     while bit > 0 {
         if left & bit != 0 {
@@ -54,12 +54,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn parts_give_the_checksum_of_the_whole(
+        fn combined_checksum_equals_checksum_of_concatenation(
             first in proptest::collection::vec(any::<u8>(), 0..300),
             second in proptest::collection::vec(any::<u8>(), 0..3000),
         ) {
             let whole = [&first[..], &second].concat();
-            let joined = join(crc32c::crc32c(&first), crc32c::crc32c(&second), second.len());
+            let joined = combine(crc32c::crc32c(&first), crc32c::crc32c(&second), second.len());
             prop_assert_eq!(joined, crc32c::crc32c(&whole));
         }
     }

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use super::HashKv;
 use super::arena::{Location, NewRow};
 use super::hash::Hasher;
-use super::state::{Remembered, Shared, State};
+use super::state::{CompactionHash, Shared, State};
 use super::store::Store;
 use crate::error::RequestError;
 use crate::museum::{self, Bug};
@@ -31,12 +31,12 @@ const HASHES_MAX: usize = 10;
 
 /// One compaction whose rows are being removed.
 #[derive(Debug)]
-pub(super) struct Job {
+pub(super) struct CompactionJob {
     revision: i64,
     /// The boundary before.
     previous: i64,
     /// Whether all rows since the boundary before are there to be hashed.
-    hash_wanted: bool,
+    records_hash: bool,
     phase: Phase,
 }
 
@@ -45,14 +45,14 @@ enum Phase {
     Mark {
         /// The last key visited.
         resume: Option<Bytes>,
-        kept: Kept,
+        kept: KeptRows,
     },
     Sweep(Sweep),
 }
 
 /// What was marked.
 #[derive(Clone, Copy, Debug, Default)]
-struct Kept {
+struct KeptRows {
     /// Any row.
     any: bool,
     /// One that is no tombstone.
@@ -65,7 +65,7 @@ struct Sweep {
     /// The segment that takes in the rows of emptied ones.
     target: usize,
     stage: Stage,
-    kept: Kept,
+    kept: KeptRows,
     hasher: Hasher,
     /// Rows that are gone.
     removed: usize,
@@ -85,7 +85,7 @@ enum Progress {
     /// So many rows or keys were handled.
     Rows(usize),
     /// The phase is over.
-    Over,
+    Done,
 }
 
 impl Store {
@@ -98,8 +98,8 @@ impl Store {
         if revision.0 > state.revision {
             return Err(RequestError::FutureRev);
         }
-        let hash_wanted = state.scheduled == state.finished;
-        let job = begin(&mut state, revision.0, hash_wanted);
+        let records_hash = state.scheduled == state.finished;
+        let job = begin(&mut state, revision.0, records_hash);
         self.shared.publish(&state);
         drop(state);
         self.jobs.push_back(job);
@@ -112,25 +112,25 @@ impl Store {
     }
 
     /// Whether the last [`Self::compact_step`] found the rows still needed: trying again at once is of no use.
-    pub fn is_compaction_held(&self) -> bool {
-        self.is_held
+    pub fn is_compaction_blocked(&self) -> bool {
+        self.is_compaction_blocked
     }
 
     /// Removes compacted rows: looks at about `rows_max` keys or rows. Returns whether nothing is left to do; it may
     /// also not have got on at all, because of a [`super::Pin`].
     pub fn compact_step(&mut self, rows_max: usize) -> bool {
         let mut rows = 0;
-        self.is_held = false;
+        self.is_compaction_blocked = false;
         while rows < rows_max
             && let Some(job) = self.jobs.front_mut()
         {
             match job.step(&self.shared) {
                 Progress::Pinned => {
-                    self.is_held = true;
+                    self.is_compaction_blocked = true;
                     return false;
                 }
                 Progress::Rows(more) => rows += more,
-                Progress::Over => {
+                Progress::Done => {
                     self.counts.rows_compacted += job.rows_removed() as u64;
                     self.jobs.pop_front();
                 }
@@ -151,31 +151,34 @@ impl Store {
 }
 
 /// Moves the boundary of a state.
-pub(super) fn begin(state: &mut State, revision: i64, hash_wanted: bool) -> Job {
+pub(super) fn begin(state: &mut State, revision: i64, records_hash: bool) -> CompactionJob {
     let previous = std::mem::replace(&mut state.compacted, revision);
     state.scheduled = Some(revision);
-    Job {
+    CompactionJob {
         revision,
         previous,
-        hash_wanted,
+        records_hash,
         phase: Phase::Mark {
             resume: None,
-            kept: Kept::default(),
+            kept: KeptRows::default(),
         },
     }
 }
 
-impl Job {
+impl CompactionJob {
     fn step(&mut self, shared: &Shared) -> Progress {
         match &mut self.phase {
             Phase::Mark { resume, kept } => {
                 let mut state = shared.write();
-                if shared.pinned().is_some_and(|pinned| pinned < self.revision) {
+                if shared
+                    .lowest_pin()
+                    .is_some_and(|pinned| pinned < self.revision)
+                {
                     return Progress::Pinned;
                 }
                 if resume.is_none() {
                     state.floor = self.revision;
-                    state.arena.forget_kept();
+                    state.arena.reset_kept_bytes();
                 }
                 let rows = mark_leaf(&mut state, self.revision, resume, kept);
                 if rows == 0 {
@@ -191,9 +194,9 @@ impl Job {
                 Progress::Rows(rows)
             }
             Phase::Sweep(sweep) => {
-                if sweep.is_over(&shared.read(), self.revision) {
+                if sweep.is_done(&shared.read(), self.revision) {
                     self.finish(shared);
-                    return Progress::Over;
+                    return Progress::Done;
                 }
                 sweep.step(shared, self.revision, self.previous)
             }
@@ -214,14 +217,17 @@ impl Job {
         let mut state = shared.write();
         state.history.drop_empty();
         state.finished = Some(self.revision);
-        if self.hash_wanted {
+        if self.records_hash {
             let hash = HashKv {
                 hash: sweep.hasher.sum(),
                 compact_revision: Revision(self.previous),
                 hash_revision: Revision(self.revision),
             };
-            let is_telling = sweep.kept.live;
-            state.hashes.push_back(Remembered { hash, is_telling });
+            let is_comparable = sweep.kept.live;
+            state.hashes.push_back(CompactionHash {
+                hash,
+                is_comparable,
+            });
             if state.hashes.len() > HASHES_MAX {
                 state.hashes.pop_front();
             }
@@ -234,7 +240,7 @@ fn mark_leaf(
     state: &mut State,
     compacted: i64,
     resume: &mut Option<Bytes>,
-    kept: &mut Kept,
+    kept: &mut KeptRows,
 ) -> usize {
     let State { arena, index, .. } = state;
     let Some((leaf, first)) = index.next_leaf(arena, resume.as_deref()) else {
@@ -242,12 +248,12 @@ fn mark_leaf(
     };
     let rows = index.leaf(leaf).to_vec();
     *resume = Some(arena.share_key(*rows.last().expect("the next leaf has keys left")));
-    let mut forgotten = vec![false; rows.len()];
+    let mut dropped = vec![false; rows.len()];
     for (number, newest) in rows.iter().enumerate().skip(first) {
-        let mut above = Location::NONE;
+        let mut newer = Location::NONE;
         let mut row = *newest;
         while !row.is_none() && arena.main(row) > compacted {
-            above = row;
+            newer = row;
             row = arena.previous(row);
         }
         if row.is_none() {
@@ -256,25 +262,25 @@ fn mark_leaf(
         let is_kept = !row.is_tombstone()
             || arena.main(row) == compacted && !museum::strikes(Bug::DeletionAtBoundaryCompacted);
         if is_kept {
-            arena.keep(row);
+            arena.mark_kept(row);
             arena.set_previous(row, Location::NONE);
             kept.any = true;
             kept.live |= !row.is_tombstone();
-        } else if above.is_none() {
-            forgotten[number] = true;
+        } else if newer.is_none() {
+            dropped[number] = true;
         } else {
-            arena.set_previous(above, Location::NONE);
+            arena.set_previous(newer, Location::NONE);
         }
     }
-    if forgotten.contains(&true) {
-        index.retain(leaf, |row| !forgotten[row]);
+    if dropped.contains(&true) {
+        index.retain(leaf, |row| !dropped[row]);
     }
-    index.join_with_previous(arena, leaf);
+    index.merge_with_previous(arena, leaf);
     rows.len() - first
 }
 
 impl Sweep {
-    fn is_over(&self, state: &State, compacted: i64) -> bool {
+    fn is_done(&self, state: &State, compacted: i64) -> bool {
         self.segment == state.history.segment_count()
             || state
                 .history
@@ -289,7 +295,7 @@ impl Sweep {
             self.stage = Stage::Move { row: 0 };
         }
         let mut state = shared.write();
-        if shared.pinned().is_some_and(|pinned| pinned < compacted) {
+        if shared.lowest_pin().is_some_and(|pinned| pinned < compacted) {
             return Progress::Pinned;
         }
         let rows = state.history.segment(self.segment).len();
@@ -308,9 +314,9 @@ impl Sweep {
                 Progress::Rows(0)
             }
             Stage::Remove => {
-                let staying = staying_rows(&mut state, compacted, self.segment);
-                self.removed += rows - staying.len();
-                self.target = state.history.shrink(self.segment, self.target, staying);
+                let retained = sweep_segment(&mut state, compacted, self.segment);
+                self.removed += rows - retained.len();
+                self.target = state.history.shrink(self.segment, self.target, retained);
                 self.segment += 1;
                 self.stage = Stage::Hash;
                 Progress::Rows(rows)
@@ -354,37 +360,37 @@ fn move_row(state: &mut State, compacted: i64, segment: usize, number: usize) {
         tombstone: old.is_tombstone(),
     };
     let moved = arena.move_to_survivors(old, new);
-    let place = index
+    let position = index
         .find(arena, arena.key(moved))
         .expect("the key of a kept row is in the index");
-    let mut above = index.row(place);
-    if above == old {
-        index.replace(arena, place, moved);
+    let mut newer = index.row(position);
+    if newer == old {
+        index.replace(arena, position, moved);
     } else {
-        while arena.previous(above) != old {
-            above = arena.previous(above);
+        while arena.previous(newer) != old {
+            newer = arena.previous(newer);
         }
-        arena.set_previous(above, moved);
+        arena.set_previous(newer, moved);
     }
     history.set(segment, number, moved);
     arena.remove(old);
 }
 
 /// Removes the rows of a segment that do not stay from everything but the history; returns the others.
-fn staying_rows(state: &mut State, compacted: i64, segment: usize) -> Vec<Location> {
+fn sweep_segment(state: &mut State, compacted: i64, segment: usize) -> Vec<Location> {
     let rows = state.history.segment(segment).to_vec();
-    let mut staying = Vec::with_capacity(rows.len());
+    let mut retained = Vec::with_capacity(rows.len());
     for row in rows {
         if state.arena.main(row) > compacted {
-            staying.push(row);
+            retained.push(row);
         } else if state.arena.is_kept(row) {
             state.arena.clear_kept(row);
-            staying.push(row);
+            retained.push(row);
         } else {
-            state.image_bytes -= state.image_row_bytes(row);
+            state.checkpoint_bytes -= state.checkpoint_row_bytes(row);
             state.arena.remove(row);
         }
     }
-    staying.shrink_to_fit();
-    staying
+    retained.shrink_to_fit();
+    retained
 }

@@ -6,9 +6,9 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use quorate_proto::mvccpb::KeyValue;
 
-use super::packed::Stored;
 use super::range::Scan;
 use super::state::{KeyRange, Shared};
+use super::stored_record::StoredRecord;
 use crate::error::RequestError;
 
 /// Whether all conditions hold at a revision.
@@ -25,9 +25,9 @@ fn holds(shared: &Shared, revision: i64, compare: &pb::Compare) -> Result<bool, 
         revision,
     );
     let decode = if is_target(compare, CompareTarget::Value) {
-        Stored::decode
+        StoredRecord::decode
     } else {
-        Stored::decode_numbers
+        StoredRecord::decode_without_value
     };
     let mut records = Vec::new();
     let mut found = false;
@@ -113,8 +113,8 @@ pub(super) fn check_range(
 ) -> Result<(), RequestError> {
     match request.revision {
         0 => Ok(()),
-        asked if asked > current => Err(RequestError::FutureRev),
-        asked if asked < shared.read().compacted => Err(RequestError::Compacted),
+        requested if requested > current => Err(RequestError::FutureRev),
+        requested if requested < shared.read().compacted => Err(RequestError::Compacted),
         _ => Ok(()),
     }
 }

@@ -19,11 +19,11 @@ pub struct Counts {
 
 impl Counts {
     /// Takes in what one transaction did.
-    pub(super) fn end_txn(&mut self, did: &Self) {
-        self.ranges += did.ranges;
-        self.puts += did.puts;
-        self.put_bytes += did.put_bytes;
-        self.deletes += did.deletes;
-        self.txns += u64::from(did.ranges + did.puts + did.deletes > 1);
+    pub(super) fn end_txn(&mut self, txn: &Self) {
+        self.ranges += txn.ranges;
+        self.puts += txn.puts;
+        self.put_bytes += txn.put_bytes;
+        self.deletes += txn.deletes;
+        self.txns += u64::from(txn.ranges + txn.puts + txn.deletes > 1);
     }
 }

@@ -18,7 +18,7 @@ use crate::error::RequestError;
 use crate::types::Revision;
 
 /// Rows taken under one hold of the lock.
-const SLICE_ROWS: usize = if cfg!(test) { 4 } else { 1024 };
+const BATCH_ROWS: usize = if cfg!(test) { 4 } else { 1024 };
 
 /// CRC-32C over rows as the image holds them.
 #[derive(Clone, Copy, Debug)]
@@ -61,13 +61,13 @@ impl Hasher {
 /// The rows that a revision shows, as far as they are not above another one. Locations stay as they are while the
 /// store is pinned.
 #[derive(Debug, Default)]
-struct Shown {
+struct VisibleRows {
     chunks: Vec<Vec<u64>>,
     /// Whether the revision shows any key at all.
     any: bool,
 }
 
-impl Shown {
+impl VisibleRows {
     fn add(&mut self, row: Location) {
         if self.chunks.len() <= row.chunk() {
             self.chunks.resize(row.chunk() + 1, Vec::new());
@@ -125,18 +125,18 @@ pub(super) fn hash_kv(view: &View, revision: i64) -> Result<HashKv, RequestError
 }
 
 fn hash_pinned(view: &View, pin: &Pin, revision: i64, compacted: i64) -> Option<u32> {
-    let mut shown = Shown::default();
+    let mut visible = VisibleRows::default();
     if compacted >= 0 {
-        shown = find_shown(view, pin, revision, compacted)?;
-        if !shown.any {
+        visible = find_visible_rows(view, pin, revision, compacted)?;
+        if !visible.any {
             // etcd then hashes every row it still has, which is what the finished compaction leaves.
-            shown = find_shown(view, pin, compacted, compacted)?;
+            visible = find_visible_rows(view, pin, compacted, compacted)?;
         }
     }
     let mut hasher = Hasher::new();
     let mut from = (0, 0);
     loop {
-        let rows = pin.hold(from, SLICE_ROWS)?;
+        let rows = pin.read_batch(from, BATCH_ROWS)?;
         if rows.is_empty() {
             return Some(hasher.sum());
         }
@@ -145,8 +145,8 @@ fn hash_pinned(view: &View, pin: &Pin, revision: i64, compacted: i64) -> Option<
             if main > revision {
                 return Some(hasher.sum());
             }
-            let counts = main > compacted || shown.contains(row.location);
-            if counts && !(main == compacted && is_tombstone) {
+            let is_included = main > compacted || visible.contains(row.location);
+            if is_included && !(main == compacted && is_tombstone) {
                 let append = |crc| row.record.append_checksum(crc);
                 hasher.add_record((main, row.sub), is_tombstone, append);
             }
@@ -156,24 +156,24 @@ fn hash_pinned(view: &View, pin: &Pin, revision: i64, compacted: i64) -> Option<
 }
 
 /// The rows not above `compacted` that `revision` shows.
-fn find_shown(view: &View, pin: &Pin, revision: i64, compacted: i64) -> Option<Shown> {
-    let mut shown = Shown::default();
+fn find_visible_rows(view: &View, pin: &Pin, revision: i64, compacted: i64) -> Option<VisibleRows> {
+    let mut visible = VisibleRows::default();
     let mut resume: Option<Bytes> = None;
     loop {
         let state: &State = &view.shared.read();
-        if !pin.is_valid(state) {
+        if !pin.matches_epoch(state) {
             return None;
         }
         // From the empty key on, which a revision bump leaves behind.
         resume = state.walk(KeyRange::new(&[], &[0]), resume.as_ref(), revision, |row| {
-            shown.any = true;
+            visible.any = true;
             if state.arena.main(row) <= compacted {
-                shown.add(row);
+                visible.add(row);
             }
             true
         });
         if resume.is_none() {
-            return Some(shown);
+            return Some(visible);
         }
     }
 }

@@ -27,7 +27,7 @@ pub(super) struct History {
 
 /// A place in the history; valid until the next change.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Place {
+pub(super) struct HistoryPosition {
     segment: usize,
     row: usize,
 }
@@ -54,7 +54,7 @@ impl History {
     }
 
     /// The place of the first row at or above a revision.
-    pub(super) fn seek(&self, arena: &Arena, from: (i64, i64)) -> Place {
+    pub(super) fn seek(&self, arena: &Arena, from: (i64, i64)) -> HistoryPosition {
         let mut segment = self
             .segments
             .partition_point(|segment| segment.first <= from)
@@ -68,11 +68,11 @@ impl History {
                 .rows
                 .partition_point(|location| arena.revision(*location) < from)
         });
-        Place { segment, row }
+        HistoryPosition { segment, row }
     }
 
     /// The rows from a place on.
-    pub(super) fn iter(&self, from: Place) -> impl Iterator<Item = Location> {
+    pub(super) fn iter(&self, from: HistoryPosition) -> impl Iterator<Item = Location> {
         let first = self
             .segments
             .get(from.segment)

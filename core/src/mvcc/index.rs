@@ -12,8 +12,8 @@
 
 use std::hint::black_box;
 
+use super::abbreviated_keys::{self, AbbreviatedKeys};
 use super::arena::{Arena, Location};
-use super::heads::{self, Heads};
 
 /// Keys of a leaf.
 const LEAF_KEYS_MAX: usize = if cfg!(test) { 8 } else { 512 };
@@ -24,7 +24,7 @@ pub(crate) const PREFETCHED_KEYS: usize = 16;
 
 #[derive(Debug, Default)]
 struct Leaf {
-    heads: Heads,
+    abbrevs: AbbreviatedKeys,
     rows: Vec<Location>,
     /// No row of the leaf has a higher main revision.
     main_max: i64,
@@ -32,22 +32,22 @@ struct Leaf {
 
 /// A row with what sorts it by key, so that the record is seldom looked at: there are very many, and they lie anywhere.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Headed {
+pub(super) struct SortableRow {
     /// The sixteen bytes of the key after what all keys begin with, big-endian, padded with zeros.
-    pub(super) head: u128,
+    pub(super) abbrev: u128,
     pub(super) main: i64,
     pub(super) row: Location,
 }
 
-impl Headed {
+impl SortableRow {
     /// A row with this key, of which the first bytes are those of all keys.
     pub(super) fn new(key: &[u8], prefix_len: usize, main: i64, row: Location) -> Self {
         let rest = key.get(prefix_len..).unwrap_or(&[]);
-        let mut head = [0; 16];
-        let len = rest.len().min(head.len());
-        head[..len].copy_from_slice(&rest[..len]);
-        let head = u128::from_be_bytes(head);
-        Self { head, main, row }
+        let mut abbrev = [0; 16];
+        let len = rest.len().min(abbrev.len());
+        abbrev[..len].copy_from_slice(&rest[..len]);
+        let abbrev = u128::from_be_bytes(abbrev);
+        Self { abbrev, main, row }
     }
 }
 
@@ -55,8 +55,8 @@ impl Headed {
 #[derive(Debug)]
 pub(super) struct Index {
     /// For each leaf but the first a key that none of its own is below, and none of the leaf before reaches.
-    lows: Vec<Box<[u8]>>,
-    low_heads: Heads,
+    separators: Vec<Box<[u8]>>,
+    separator_abbrevs: AbbreviatedKeys,
     leaves: Vec<Leaf>,
     /// Keys of each leaf whose newest row is not a tombstone.
     live: Vec<u32>,
@@ -64,7 +64,7 @@ pub(super) struct Index {
 
 /// A place in the index; valid until a key is inserted or removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Place {
+pub(super) struct IndexPosition {
     leaf: usize,
     row: usize,
 }
@@ -90,23 +90,23 @@ impl Index {
     /// An index without keys.
     pub(super) fn new() -> Self {
         Self {
-            lows: Vec::new(),
-            low_heads: Heads::default(),
+            separators: Vec::new(),
+            separator_abbrevs: AbbreviatedKeys::default(),
             leaves: vec![Leaf::default()],
             live: vec![0],
         }
     }
 
     /// Builds the index of rows that are sorted by key, one a key. Their heads begin after `prefix_len` bytes.
-    pub(super) fn build(arena: &Arena, rows: &[Headed], prefix_len: usize) -> Self {
+    pub(super) fn build(arena: &Arena, rows: &[SortableRow], prefix_len: usize) -> Self {
         let mut index = Self::new();
         for (number, part) in rows.chunks(LEAF_KEYS_MAX * 15 / 16).enumerate() {
-            let leaf = Leaf::of(arena, part, prefix_len);
+            let leaf = Leaf::from_sorted(arena, part, prefix_len);
             let live = count_live(&leaf.rows);
             if number == 0 {
                 (index.leaves[0], index.live[0]) = (leaf, live);
             } else {
-                index.insert_low(number, arena.key(part[0].row));
+                index.insert_separator(number, arena.key(part[0].row));
                 index.leaves.push(leaf);
                 index.live.push(live);
             }
@@ -115,11 +115,11 @@ impl Index {
     }
 
     /// Where the key is, or else where it would be.
-    pub(super) fn find(&self, arena: &Arena, key: &[u8]) -> Result<Place, Place> {
+    pub(super) fn find(&self, arena: &Arena, key: &[u8]) -> Result<IndexPosition, IndexPosition> {
         let leaf = self.leaf_of(key);
         match self.leaves[leaf].find(arena, key) {
-            Ok(row) => Ok(Place { leaf, row }),
-            Err(row) => Err(Place { leaf, row }),
+            Ok(row) => Ok(IndexPosition { leaf, row }),
+            Err(row) => Err(IndexPosition { leaf, row }),
         }
     }
 
@@ -127,49 +127,58 @@ impl Index {
     /// each of those steps is made for all keys, whose loads go on side by side.
     pub(super) fn prefetch(&self, arena: &Arena, keys: &[Option<&[u8]>; PREFETCHED_KEYS]) {
         let leaves = keys.map(|key| key.map(|key| (key, &self.leaves[self.leaf_of(key)])));
-        let heads = leaves
+        let abbrevs = leaves
             .iter()
             .flatten()
-            .map(|(_, leaf)| leaf.heads.prefetch());
-        black_box(heads.fold(0, u64::wrapping_add));
-        let places = leaves.map(|it| it.map(|(key, leaf)| (leaf, leaf.heads.search(key).start)));
-        let rows = places.map(|it| it.and_then(|(leaf, row)| leaf.rows.get(row).copied()));
+            .map(|(_, leaf)| leaf.abbrevs.prefetch());
+        black_box(abbrevs.fold(0, u64::wrapping_add));
+        let positions =
+            leaves.map(|it| it.map(|(key, leaf)| (leaf, leaf.abbrevs.search(key).start)));
+        let rows = positions.map(|it| it.and_then(|(leaf, row)| leaf.rows.get(row).copied()));
         arena.prefetch(rows.into_iter().flatten());
     }
 
     /// The place after the last key.
-    pub(super) fn end(&self) -> Place {
-        Place {
+    pub(super) fn end(&self) -> IndexPosition {
+        IndexPosition {
             leaf: self.leaves.len(),
             row: 0,
         }
     }
 
     /// The place after this one, if there is a key here.
-    pub(super) fn after(place: Place) -> Place {
-        Place {
-            row: place.row + 1,
-            ..place
+    pub(super) fn after(position: IndexPosition) -> IndexPosition {
+        IndexPosition {
+            row: position.row + 1,
+            ..position
         }
     }
 
     /// The newest row of the key at this place.
-    pub(super) fn row(&self, place: Place) -> Location {
-        self.leaves[place.leaf].rows[place.row]
+    pub(super) fn row(&self, position: IndexPosition) -> Location {
+        self.leaves[position.leaf].rows[position.row]
     }
 
     /// The newest rows from one place to another, with their places.
-    pub(super) fn iter(&self, from: Place, to: Place) -> impl Iterator<Item = (Place, Location)> {
+    pub(super) fn iter(
+        &self,
+        from: IndexPosition,
+        to: IndexPosition,
+    ) -> impl Iterator<Item = (IndexPosition, Location)> {
         (from.leaf..self.leaves.len().min(to.leaf + 1)).flat_map(move |leaf| {
             let rows = &self.leaves[leaf].rows;
             let start = if leaf == from.leaf { from.row } else { 0 };
             let end = if leaf == to.leaf { to.row } else { rows.len() };
-            (start..end.max(start)).map(move |row| (Place { leaf, row }, rows[row]))
+            (start..end.max(start)).map(move |row| (IndexPosition { leaf, row }, rows[row]))
         })
     }
 
     /// The newest rows from one place to another by leaf, with what can be told of each leaf at once.
-    pub(super) fn leaves(&self, from: Place, to: Place) -> impl Iterator<Item = LeafPart<'_>> {
+    pub(super) fn leaves(
+        &self,
+        from: IndexPosition,
+        to: IndexPosition,
+    ) -> impl Iterator<Item = LeafPart<'_>> {
         (from.leaf..self.leaves.len().min(to.leaf + 1)).map(move |number| {
             let leaf = &self.leaves[number];
             let start = if number == from.leaf { from.row } else { 0 };
@@ -189,26 +198,32 @@ impl Index {
     }
 
     /// Adds a key at the place where [`Self::find`] missed it.
-    pub(super) fn insert(&mut self, arena: &Arena, mut place: Place, key: &[u8], row: Location) {
-        if self.leaves[place.leaf].rows.len() == LEAF_KEYS_MAX {
-            place = self.split(arena, place, key);
+    pub(super) fn insert(
+        &mut self,
+        arena: &Arena,
+        mut position: IndexPosition,
+        key: &[u8],
+        row: Location,
+    ) {
+        if self.leaves[position.leaf].rows.len() == LEAF_KEYS_MAX {
+            position = self.split(arena, position, key);
         }
-        self.leaves[place.leaf].insert(arena, place.row, key, row);
-        self.live[place.leaf] += u32::from(!row.is_tombstone());
+        self.leaves[position.leaf].insert(arena, position.row, key, row);
+        self.live[position.leaf] += u32::from(!row.is_tombstone());
     }
 
     /// Puts another row in the place of a key's newest one.
-    pub(super) fn replace(&mut self, arena: &Arena, place: Place, row: Location) {
-        let leaf = &mut self.leaves[place.leaf];
+    pub(super) fn replace(&mut self, arena: &Arena, position: IndexPosition, row: Location) {
+        let leaf = &mut self.leaves[position.leaf];
         leaf.main_max = leaf.main_max.max(arena.main(row));
-        let slot = &mut leaf.rows[place.row];
-        let live = &mut self.live[place.leaf];
+        let slot = &mut leaf.rows[position.row];
+        let live = &mut self.live[position.leaf];
         *live = *live - u32::from(!slot.is_tombstone()) + u32::from(!row.is_tombstone());
         *slot = row;
     }
 
     /// The number of live keys from one place to another, as of the newest row of each.
-    pub(super) fn count_live(&self, from: Place, to: Place) -> u64 {
+    pub(super) fn count_live(&self, from: IndexPosition, to: IndexPosition) -> u64 {
         if from >= to {
             return 0;
         }
@@ -230,14 +245,14 @@ impl Index {
     /// The leaf where the keys after this one begin, and their first one's number in it; `None` if there are none.
     pub(super) fn next_leaf(&self, arena: &Arena, after: Option<&[u8]>) -> Option<(usize, usize)> {
         let from = match after {
-            None => Place { leaf: 0, row: 0 },
+            None => IndexPosition { leaf: 0, row: 0 },
             Some(key) => self
                 .find(arena, key)
-                .map_or_else(|place| place, Self::after),
+                .map_or_else(|position| position, Self::after),
         };
         self.iter(from, self.end())
             .next()
-            .map(|(place, _)| (place.leaf, place.row))
+            .map(|(position, _)| (position.leaf, position.row))
     }
 
     /// The newest rows of the keys of one leaf.
@@ -246,26 +261,26 @@ impl Index {
     }
 
     /// Keeps only the keys of a leaf for which the answer is true, in order.
-    pub(super) fn retain(&mut self, leaf: usize, mut wanted: impl FnMut(usize) -> bool) {
-        let Leaf { heads, rows, .. } = &mut self.leaves[leaf];
-        heads.retain(&mut wanted);
+    pub(super) fn retain(&mut self, leaf: usize, mut keep: impl FnMut(usize) -> bool) {
+        let Leaf { abbrevs, rows, .. } = &mut self.leaves[leaf];
+        abbrevs.retain(&mut keep);
         let mut number = 0;
         rows.retain(|_| {
             number += 1;
-            wanted(number - 1)
+            keep(number - 1)
         });
         self.live[leaf] = count_live(rows);
     }
 
     /// Joins a leaf with the one before if both are short enough to stay half empty.
-    pub(super) fn join_with_previous(&mut self, arena: &Arena, leaf: usize) {
+    pub(super) fn merge_with_previous(&mut self, arena: &Arena, leaf: usize) {
         if leaf == 0
             || self.leaves[leaf - 1].rows.len() + self.leaves[leaf].rows.len() > LEAF_KEYS_MAX / 2
         {
             return;
         }
-        self.lows.remove(leaf - 1);
-        self.low_heads.remove(leaf - 1);
+        self.separators.remove(leaf - 1);
+        self.separator_abbrevs.remove(leaf - 1);
         let joined = self.leaves.remove(leaf);
         self.live[leaf - 1] += self.live.remove(leaf);
         let mut rows = std::mem::take(&mut self.leaves[leaf - 1].rows);
@@ -275,24 +290,29 @@ impl Index {
 
     /// Bytes that the index takes.
     pub(super) fn memory_bytes(&self) -> usize {
-        let leaf_bytes =
-            |leaf: &Leaf| leaf.heads.memory_bytes() + leaf.rows.capacity() * size_of::<Location>();
+        let leaf_bytes = |leaf: &Leaf| {
+            leaf.abbrevs.memory_bytes() + leaf.rows.capacity() * size_of::<Location>()
+        };
         let leaves: usize = self.leaves.iter().map(leaf_bytes).sum();
-        let lows: usize = self.lows.iter().map(|low| low.len()).sum();
+        let separators: usize = self
+            .separators
+            .iter()
+            .map(|separator| separator.len())
+            .sum();
         let top = size_of::<Box<[u8]>>() + size_of::<Leaf>() + size_of::<u32>();
-        leaves + lows + self.low_heads.memory_bytes() + self.leaves.capacity() * top
+        leaves + separators + self.separator_abbrevs.memory_bytes() + self.leaves.capacity() * top
     }
 
     /// Panics if the index is not what it should be: sorted keys, right heads, right counts.
     pub(super) fn check(&self, arena: &Arena) {
         assert_eq!(
-            self.lows.len() + 1,
+            self.separators.len() + 1,
             self.leaves.len(),
             "every leaf but the first has a low"
         );
-        assert!(self.lows.is_sorted(), "lows ascend");
-        self.low_heads
-            .check(self.lows.len(), |number| &self.lows[number]);
+        assert!(self.separators.is_sorted(), "lows ascend");
+        self.separator_abbrevs
+            .check(self.separators.len(), |number| &self.separators[number]);
         let mut last: Option<&[u8]> = None;
         for (number, leaf) in self.leaves.iter().enumerate() {
             assert_eq!(
@@ -300,7 +320,7 @@ impl Index {
                 count_live(&leaf.rows),
                 "live keys of leaf {number}"
             );
-            leaf.heads
+            leaf.abbrevs
                 .check(leaf.rows.len(), |row| arena.key(leaf.rows[row]));
             for row in &leaf.rows {
                 assert!(
@@ -324,28 +344,28 @@ impl Index {
 
     /// The leaf where the key is, if it is anywhere.
     fn leaf_of(&self, key: &[u8]) -> usize {
-        let equal = self.low_heads.search(key);
-        equal.start + self.lows[equal].partition_point(|low| &**low <= key)
+        let equal = self.separator_abbrevs.search(key);
+        equal.start + self.separators[equal].partition_point(|separator| &**separator <= key)
     }
 
     /// Notes the low of a new leaf, which is not the first.
-    fn insert_low(&mut self, leaf: usize, low: &[u8]) {
-        self.low_heads
-            .insert(leaf - 1, low, |number| &self.lows[number]);
-        self.lows.insert(leaf - 1, low.into());
+    fn insert_separator(&mut self, leaf: usize, separator: &[u8]) {
+        self.separator_abbrevs
+            .insert(leaf - 1, separator, |number| &self.separators[number]);
+        self.separators.insert(leaf - 1, separator.into());
     }
 
     /// Makes room in a full leaf; returns the new place for the key.
-    fn split(&mut self, arena: &Arena, place: Place, key: &[u8]) -> Place {
-        let Place { leaf, row } = place;
+    fn split(&mut self, arena: &Arena, position: IndexPosition, key: &[u8]) -> IndexPosition {
+        let IndexPosition { leaf, row } = position;
         let at_end = leaf + 1 == self.leaves.len() && row == LEAF_KEYS_MAX;
         if at_end {
             // Keys that come in order fill their leaves.
             self.leaves[leaf].shrink();
-            self.insert_low(leaf + 1, key);
+            self.insert_separator(leaf + 1, key);
             self.leaves.push(Leaf::default());
             self.live.push(0);
-            return Place {
+            return IndexPosition {
                 leaf: leaf + 1,
                 row: 0,
             };
@@ -353,16 +373,16 @@ impl Index {
         let middle = LEAF_KEYS_MAX / 2;
         let right = self.leaves[leaf].rows.split_off(middle);
         let left = std::mem::take(&mut self.leaves[leaf].rows);
-        self.insert_low(leaf + 1, arena.key(right[0]));
+        self.insert_separator(leaf + 1, arena.key(right[0]));
         self.live[leaf] = count_live(&left);
         self.live.insert(leaf + 1, count_live(&right));
         self.leaves[leaf] = Leaf::build(arena, left);
         self.leaves.insert(leaf + 1, Leaf::build(arena, right));
         // A key right between the halves must go below the right one's low, hence to the left.
         if row <= middle {
-            place
+            position
         } else {
-            Place {
+            IndexPosition {
                 leaf: leaf + 1,
                 row: row - middle,
             }
@@ -373,38 +393,40 @@ impl Index {
 impl Leaf {
     fn build(arena: &Arena, mut rows: Vec<Location>) -> Self {
         rows.shrink_to_fit();
-        let heads = Heads::build(rows.len(), |row| arena.key(rows[row]));
+        let abbrevs = AbbreviatedKeys::build(rows.len(), |row| arena.key(rows[row]));
         let main_max = rows.iter().map(|row| arena.main(*row)).max().unwrap_or(0);
         Self {
-            heads,
+            abbrevs,
             rows,
             main_max,
         }
     }
 
     /// The same of rows whose heads tell enough of most keys.
-    fn of(arena: &Arena, part: &[Headed], prefix_len: usize) -> Self {
-        let rows: Vec<_> = part.iter().map(|headed| headed.row).collect();
+    fn from_sorted(arena: &Arena, part: &[SortableRow], prefix_len: usize) -> Self {
+        let rows: Vec<_> = part.iter().map(|sortable| sortable.row).collect();
         let [first, .., last] = &rows[..] else {
             return Self::build(arena, rows);
         };
-        let prefix = heads::common(arena.key(*first), arena.key(*last));
+        let prefix = abbreviated_keys::common_prefix(arena.key(*first), arena.key(*last));
         // A key that is shorter than the prefix of the others has none of it.
         let skipped = prefix.len().checked_sub(prefix_len).filter(|len| *len <= 8);
         let Some(skipped) = skipped else {
             return Self::build(arena, rows);
         };
         let shift = 64 - 8 * skipped;
-        let numbers = part.iter().map(|headed| (headed.head >> shift) as u64);
+        let abbrevs = part
+            .iter()
+            .map(|sortable| (sortable.abbrev >> shift) as u64);
         Self {
-            heads: Heads::of(prefix, numbers.collect()),
-            main_max: part.iter().map(|headed| headed.main).max().unwrap_or(0),
+            abbrevs: AbbreviatedKeys::from_parts(prefix, abbrevs.collect()),
+            main_max: part.iter().map(|sortable| sortable.main).max().unwrap_or(0),
             rows,
         }
     }
 
     fn find(&self, arena: &Arena, key: &[u8]) -> Result<usize, usize> {
-        let equal = self.heads.search(key);
+        let equal = self.abbrevs.search(key);
         let start = equal.start;
         match self.rows[equal].binary_search_by(|row| arena.key(*row).cmp(key)) {
             Ok(row) => Ok(start + row),
@@ -413,7 +435,7 @@ impl Leaf {
     }
 
     fn insert(&mut self, arena: &Arena, at: usize, key: &[u8], row: Location) {
-        self.heads
+        self.abbrevs
             .insert(at, key, |other| arena.key(self.rows[other]));
         if self.rows.len() == self.rows.capacity() {
             self.rows.reserve_exact(LEAF_GROWTH);
@@ -424,7 +446,7 @@ impl Leaf {
 
     fn shrink(&mut self) {
         self.rows.shrink_to_fit();
-        self.heads.shrink();
+        self.abbrevs.shrink();
     }
 }
 

@@ -17,29 +17,29 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::KeyValue;
 
 use super::header;
-use super::packed::Stored;
+use super::stored_record::StoredRecord;
 
 /// The field `kvs` of a `RangeResponse`.
 const TAG_KVS: u8 = 0x12;
 
 /// What of each row the request wants to see.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Shown {
+pub(super) enum Projection {
     /// The whole record.
     #[default]
     Record,
     /// All but its value.
-    Numbers,
+    WithoutValue,
     /// What the index alone would know: neither value nor lease.
-    Key,
+    KeyOnly,
 }
 
-impl Shown {
-    pub(super) fn of(self, record: Stored) -> KeyValue {
+impl Projection {
+    pub(super) fn apply(self, record: StoredRecord) -> KeyValue {
         match self {
             Self::Record => record.decode(),
-            Self::Numbers => record.decode_numbers(),
-            Self::Key => record.decode_key_only(),
+            Self::WithoutValue => record.decode_without_value(),
+            Self::KeyOnly => record.decode_key_only(),
         }
     }
 }
@@ -52,22 +52,22 @@ pub struct Listing {
     pub more: bool,
     /// Keys in the range.
     pub count: i64,
-    pub(super) rows: IntoIter<Stored>,
-    pub(super) shown: Shown,
+    pub(super) rows: IntoIter<StoredRecord>,
+    pub(super) projection: Projection,
     /// What [`Self::write`] has still to write, once that was measured.
-    bytes: usize,
+    remaining_bytes: usize,
 }
 
 impl Listing {
-    pub(super) fn new(revision: i64, shown: Shown) -> Self {
+    pub(super) fn new(revision: i64, projection: Projection) -> Self {
         Self {
             revision,
-            shown,
+            projection,
             ..Self::default()
         }
     }
 
-    pub(super) fn with_rows(self, rows: Vec<Stored>) -> Self {
+    pub(super) fn with_rows(self, rows: Vec<StoredRecord>) -> Self {
         Self {
             rows: rows.into_iter(),
             ..self
@@ -91,22 +91,22 @@ impl Listing {
 
     /// The key of the last row.
     pub fn last_key(&self) -> Option<&[u8]> {
-        self.rows.as_slice().last().map(Stored::key)
+        self.rows.as_slice().last().map(StoredRecord::key)
     }
 
     /// Measures its rows, without opening anything: with very many of them that takes a while.
-    pub(super) fn measured(mut self) -> Self {
+    pub(super) fn with_encoded_len(mut self) -> Self {
         let fields = self.rows.as_slice().iter().map(|row| {
             let len = self.row_len(row);
             1 + prost::length_delimiter_len(len) + len
         });
-        self.bytes = fields.sum();
+        self.remaining_bytes = fields.sum();
         self
     }
 
     /// Bytes that [`Self::write`] has still to write.
     pub fn encoded_len(&self) -> usize {
-        self.bytes
+        self.remaining_bytes
     }
 
     /// Appends the next rows, each a field of a `RangeResponse`, until `out` has `bytes` or no row is left.
@@ -118,29 +118,29 @@ impl Listing {
             let len = self.row_len(&row);
             out.push(TAG_KVS);
             prost::encode_length_delimiter(len, out).expect("a buffer grows");
-            match self.shown {
-                Shown::Record => row.append_to(out),
-                shown => shown.of(row).encode(out).expect("a buffer grows"),
+            match self.projection {
+                Projection::Record => row.append_to(out),
+                projection => projection.apply(row).encode(out).expect("a buffer grows"),
             }
         }
-        self.bytes -= out.len() - start;
+        self.remaining_bytes -= out.len() - start;
     }
 
     /// The message, all of it.
     pub fn into_response(self) -> pb::RangeResponse {
-        let shown = self.shown;
+        let projection = self.projection;
         pb::RangeResponse {
             header: Some(self.header()),
-            kvs: self.rows.map(|row| shown.of(row)).collect(),
+            kvs: self.rows.map(|row| projection.apply(row)).collect(),
             more: self.more,
             count: self.count,
         }
     }
 
-    fn row_len(&self, row: &Stored) -> usize {
-        match self.shown {
-            Shown::Record => row.record_len(),
-            shown => shown.of(row.clone()).encoded_len(),
+    fn row_len(&self, row: &StoredRecord) -> usize {
+        match self.projection {
+            Projection::Record => row.record_len(),
+            projection => projection.apply(row.clone()).encoded_len(),
         }
     }
 }

@@ -19,28 +19,29 @@
 //!
 //! Unit tests run with tiny chunks, leaves, segments and slices, so that short tests cross every boundary.
 
+mod abbreviated_keys;
 mod arena;
+mod backing_file;
 mod checksum;
+mod codec;
 mod compact;
 mod compare;
-mod compression;
+mod compressor;
 mod counts;
 mod hash;
-mod heads;
 mod history;
-mod hurry;
 mod index;
 mod listing;
-mod loans;
-mod packed;
-mod packer;
+mod offload;
+mod priority_boost;
 mod range;
 mod record;
 mod restore;
-mod source;
 mod state;
 mod store;
+mod stored_record;
 mod streaming;
+pub use crate::compat::mvcc::*;
 #[cfg(test)]
 mod tests;
 mod training;
@@ -51,16 +52,16 @@ use quorate_proto::etcdserverpb as pb;
 
 use crate::types::Revision;
 
+pub(crate) use backing_file::BackingFile;
+pub use compressor::{COMPRESSION_BACKLOG_BYTES_MAX, Compressor};
 pub use counts::Counts;
-pub use hurry::Hurry;
 pub(crate) use index::PREFETCHED_KEYS;
 pub use listing::Listing;
-pub(crate) use loans::{Loans, Places};
-pub use packer::{Packer, UNPACKED_BYTES_MAX};
+pub(crate) use offload::{OffloadHandle, ValueLocator};
+pub use priority_boost::PriorityBoost;
 pub use range::is_in_order;
 pub(crate) use range::{has_filters, is_default_order};
 pub use restore::RestoreError;
-pub(crate) use source::Source;
 pub use store::{Store, WriteTxn};
 pub(crate) use streaming::Relocator;
 pub use streaming::{Canceled, StreamedListing};

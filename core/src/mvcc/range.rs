@@ -11,9 +11,9 @@ use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_proto::mvccpb::KeyValue;
 
 use super::arena::Location;
-use super::listing::{Listing, Shown};
-use super::packed::Stored;
+use super::listing::{Listing, Projection};
 use super::state::{KeyRange, Shared, State};
+use super::stored_record::StoredRecord;
 use crate::error::RequestError;
 
 /// A walk over the keys of a range at one revision, over several holds of the lock.
@@ -24,7 +24,7 @@ pub(super) struct Scan<'a> {
     revision: i64,
     /// The key to go on after.
     resume: Option<Bytes>,
-    begun: bool,
+    started: bool,
     pinned: bool,
     /// Room for the rows of a slice.
     rows: Vec<Location>,
@@ -38,7 +38,7 @@ impl<'a> Scan<'a> {
             keys,
             revision,
             resume: None,
-            begun: false,
+            started: false,
             pinned: false,
             rows: Vec::new(),
         }
@@ -49,7 +49,7 @@ impl<'a> Scan<'a> {
         &mut self,
         state: &State,
         max: usize,
-        records: &mut Vec<Stored>,
+        records: &mut Vec<StoredRecord>,
     ) -> Result<(), RequestError> {
         let mut rows = std::mem::take(&mut self.rows);
         rows.clear();
@@ -67,13 +67,13 @@ impl<'a> Scan<'a> {
     pub(super) fn count(&mut self, state: &State, count: &mut u64) -> Result<(), RequestError> {
         self.check(state)?;
         self.resume = state.count(self.keys, self.resume.as_ref(), self.revision, count);
-        self.note_progress();
+        self.pin_if_unfinished();
         Ok(())
     }
 
     /// Whether nothing is left.
     pub(super) fn is_done(&self) -> bool {
-        self.begun && self.resume.is_none()
+        self.started && self.resume.is_none()
     }
 
     fn step(
@@ -83,7 +83,7 @@ impl<'a> Scan<'a> {
     ) -> Result<(), RequestError> {
         self.check(state)?;
         self.resume = state.walk(self.keys, self.resume.as_ref(), self.revision, visit);
-        self.note_progress();
+        self.pin_if_unfinished();
         Ok(())
     }
 
@@ -96,8 +96,8 @@ impl<'a> Scan<'a> {
     }
 
     /// Called under the lock. The next part of the range must find what is there now.
-    fn note_progress(&mut self) {
-        self.begun = true;
+    fn pin_if_unfinished(&mut self) {
+        self.started = true;
         if self.resume.is_some() && !self.pinned {
             self.shared.pin(self.revision);
             self.pinned = true;
@@ -115,9 +115,9 @@ impl Drop for Scan<'_> {
 
 /// Whether the number of keys in the range is wanted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Count {
-    Wanted,
-    Unwanted,
+pub(super) enum TotalCount {
+    Exact,
+    Optional,
 }
 
 /// Answers a range. `current` is the revision that counts as the current one, by default the store's.
@@ -125,7 +125,7 @@ pub(super) fn range(
     shared: &Shared,
     current: Option<i64>,
     request: &pb::RangeRequest,
-    total: Count,
+    total: TotalCount,
 ) -> Result<pb::RangeResponse, RequestError> {
     list(shared, current, request, total).map(Listing::into_response)
 }
@@ -135,35 +135,35 @@ pub(super) fn list(
     shared: &Shared,
     current: Option<i64>,
     request: &pb::RangeRequest,
-    total: Count,
+    total: TotalCount,
 ) -> Result<Listing, RequestError> {
     let keys = KeyRange::new(&request.key, &request.range_end);
     let state = shared.read();
     let current = current.unwrap_or(state.revision);
-    let revision = state.readable(request.revision, current)?;
+    let revision = state.resolve_revision(request.revision, current)?;
     let by_value = request.sort_target() == SortTarget::Value;
-    let shown = match (request.keys_only, by_value) {
-        (false, _) => Shown::Record,
-        (true, false) => Shown::Key,
-        (true, true) => Shown::Numbers,
+    let projection = match (request.keys_only, by_value) {
+        (false, _) => Projection::Record,
+        (true, false) => Projection::KeyOnly,
+        (true, true) => Projection::WithoutValue,
     };
-    let mut listing = Listing::new(current, shown);
+    let mut listing = Listing::new(current, projection);
     if request.range_end.is_empty() && !request.count_only && is_in_order(request) {
         // A get: one search, where counting and walking would make one each.
         let found = state.find(&request.key, revision);
         listing.count = i64::from(found.is_some());
         return Ok(listing.with_rows(Vec::from_iter(found)));
     }
-    let count_at_once = state.count_at_once(keys, revision);
+    let fast_count = state.count_without_scan(keys, revision);
     if request.count_only {
         drop(state);
-        let count = count_at_once.map_or_else(|| count_slowly(shared, keys, revision), Ok)?;
+        let count = fast_count.map_or_else(|| count_by_scanning(shared, keys, revision), Ok)?;
         listing.count = count.cast_signed();
         return Ok(listing);
     }
 
     let fetch = fetch_max(request);
-    let expected = count_at_once.map_or(0, |count| usize::try_from(count).unwrap_or(0));
+    let expected = fast_count.map_or(0, |count| usize::try_from(count).unwrap_or(0));
     let mut records = Vec::with_capacity(expected.min(fetch));
     let mut scan = Scan::new(shared, keys, revision);
     scan.collect(&state, fetch, &mut records)?;
@@ -171,16 +171,16 @@ pub(super) fn list(
     while !scan.is_done() && records.len() < fetch {
         scan.collect(&shared.read(), fetch, &mut records)?;
     }
-    let count = match count_at_once {
+    let count = match fast_count {
         Some(count) => count,
-        None if records.len() < fetch || total == Count::Unwanted => records.len() as u64,
-        None => count_slowly(shared, keys, revision)?,
+        None if records.len() < fetch || total == TotalCount::Optional => records.len() as u64,
+        None => count_by_scanning(shared, keys, revision)?,
     };
     listing.count = count.cast_signed();
     if !is_in_order(request) {
-        records = choose(records, request);
+        records = filter_and_sort(records, request);
     }
-    listing.more = cut(&mut records, request);
+    listing.more = apply_limit(&mut records, request);
     Ok(listing.with_rows(records))
 }
 
@@ -213,7 +213,11 @@ pub(crate) fn has_filters(request: &pb::RangeRequest) -> bool {
         || request.max_create_revision != 0
 }
 
-fn count_slowly(shared: &Shared, keys: KeyRange<'_>, revision: i64) -> Result<u64, RequestError> {
+fn count_by_scanning(
+    shared: &Shared,
+    keys: KeyRange<'_>,
+    revision: i64,
+) -> Result<u64, RequestError> {
     let mut scan = Scan::new(shared, keys, revision);
     let mut count = 0;
     while !scan.is_done() {
@@ -225,36 +229,39 @@ fn count_slowly(shared: &Shared, keys: KeyRange<'_>, revision: i64) -> Result<u6
 /// A row that may be in the answer, with what filters and orders look at: many rows may leave few, whose values alone are
 /// opened.
 #[derive(Debug)]
-struct Found {
+struct Candidate {
     kv: KeyValue,
-    record: Stored,
+    record: StoredRecord,
 }
 
 /// The rows that pass the filters, in the wanted order.
-fn choose(records: Vec<Stored>, request: &pb::RangeRequest) -> Vec<Stored> {
-    let look = if request.sort_target() == SortTarget::Value {
-        Stored::decode
+fn filter_and_sort(records: Vec<StoredRecord>, request: &pb::RangeRequest) -> Vec<StoredRecord> {
+    let decode = if request.sort_target() == SortTarget::Value {
+        StoredRecord::decode
     } else {
-        Stored::decode_numbers
+        StoredRecord::decode_without_value
     };
-    let find = |record: Stored| Found {
-        kv: look(record.clone()),
+    let to_candidate = |record: StoredRecord| Candidate {
+        kv: decode(record.clone()),
         record,
     };
-    let mut found: Vec<_> = records.into_iter().map(find).collect();
-    filter(&mut found, request);
-    sort(&mut found, request);
-    found.into_iter().map(|found| found.record).collect()
+    let mut candidates: Vec<_> = records.into_iter().map(to_candidate).collect();
+    filter(&mut candidates, request);
+    sort(&mut candidates, request);
+    candidates
+        .into_iter()
+        .map(|candidates| candidates.record)
+        .collect()
 }
 
-fn filter(found: &mut Vec<Found>, request: &pb::RangeRequest) {
+fn filter(candidates: &mut Vec<Candidate>, request: &pb::RangeRequest) {
     if !has_filters(request) {
         return;
     }
     let within = |number: i64, min: i64, max: i64| {
         (max == 0 || number <= max) && (min == 0 || number >= min)
     };
-    found.retain(|Found { kv, .. }| {
+    candidates.retain(|Candidate { kv, .. }| {
         within(
             kv.mod_revision,
             request.min_mod_revision,
@@ -267,10 +274,10 @@ fn filter(found: &mut Vec<Found>, request: &pb::RangeRequest) {
     });
 }
 
-fn sort(found: &mut [Found], request: &pb::RangeRequest) {
+fn sort(candidates: &mut [Candidate], request: &pb::RangeRequest) {
     let descend = request.sort_order() == SortOrder::Descend;
     let mut by = |order: fn(&KeyValue, &KeyValue) -> Ordering| {
-        found.sort_by(|a, b| {
+        candidates.sort_by(|a, b| {
             let ordering = order(&a.kv, &b.kv);
             if descend {
                 ordering.reverse()
@@ -290,11 +297,11 @@ fn sort(found: &mut [Found], request: &pb::RangeRequest) {
 }
 
 /// Whether there were more than the limit, which are gone now.
-fn cut(rows: &mut Vec<Stored>, request: &pb::RangeRequest) -> bool {
+fn apply_limit(rows: &mut Vec<StoredRecord>, request: &pb::RangeRequest) -> bool {
     let limit = usize::try_from(request.limit).unwrap_or(0);
-    let is_cut = limit > 0 && rows.len() > limit;
-    if is_cut {
+    let exceeds_limit = limit > 0 && rows.len() > limit;
+    if exceeds_limit {
         rows.truncate(limit);
     }
-    is_cut
+    exceeds_limit
 }

@@ -31,18 +31,18 @@ pub(super) struct Fields {
 }
 
 /// Appends the record of a put.
-pub(super) fn encode(out: &mut Vec<u8>, key: &[u8], numbers: &Fields, value: &[u8]) {
-    encode_head(out, key, numbers, value.len());
+pub(super) fn encode(out: &mut Vec<u8>, key: &[u8], metadata: &Fields, value: &[u8]) {
+    encode_head(out, key, metadata, value.len());
     out.extend_from_slice(value);
-    encode_tail(out, numbers);
+    encode_tail(out, metadata);
 }
 
 /// Appends all of it that stands before the bytes of its value.
-pub(super) fn encode_head(out: &mut Vec<u8>, key: &[u8], numbers: &Fields, value_len: usize) {
+pub(super) fn encode_head(out: &mut Vec<u8>, key: &[u8], metadata: &Fields, value_len: usize) {
     put_bytes(out, TAG_KEY, key);
-    put_number(out, TAG_CREATE, numbers.create);
-    put_number(out, TAG_MODIFIED, numbers.modified);
-    put_number(out, TAG_VERSION, numbers.version);
+    put_number(out, TAG_CREATE, metadata.create);
+    put_number(out, TAG_MODIFIED, metadata.modified);
+    put_number(out, TAG_VERSION, metadata.version);
     if value_len > 0 {
         out.push(TAG_VALUE);
         put_varint(out, value_len as u64);
@@ -50,8 +50,8 @@ pub(super) fn encode_head(out: &mut Vec<u8>, key: &[u8], numbers: &Fields, value
 }
 
 /// Appends what stands after them.
-pub(super) fn encode_tail(out: &mut Vec<u8>, numbers: &Fields) {
-    put_number(out, TAG_LEASE, numbers.lease);
+pub(super) fn encode_tail(out: &mut Vec<u8>, metadata: &Fields) {
+    put_number(out, TAG_LEASE, metadata.lease);
 }
 
 /// Appends the record of a deletion, which holds the key alone.
@@ -79,7 +79,7 @@ pub(super) fn parse(encoded: &[u8]) -> Option<Fields> {
     let mut fields = Fields::default();
     let mut at = 0;
     while at < encoded.len() {
-        if let Some(len) = field(encoded, &mut at, &mut fields)? {
+        if let Some(len) = parse_field(encoded, &mut at, &mut fields)? {
             fields.value = content(encoded, &mut at, len)?;
         }
     }
@@ -91,7 +91,7 @@ pub(super) fn parse_head(encoded: &[u8]) -> Option<(Fields, usize, usize)> {
     let mut fields = Fields::default();
     let mut at = 0;
     while at < encoded.len() {
-        if let Some(len) = field(encoded, &mut at, &mut fields)? {
+        if let Some(len) = parse_field(encoded, &mut at, &mut fields)? {
             return Some((fields, at, len));
         }
     }
@@ -102,13 +102,13 @@ pub(super) fn parse_head(encoded: &[u8]) -> Option<(Fields, usize, usize)> {
 pub(super) fn parse_tail(tail: &[u8], fields: &mut Fields) -> Option<()> {
     let mut at = 0;
     while at < tail.len() {
-        field(tail, &mut at, fields)?;
+        parse_field(tail, &mut at, fields)?;
     }
     Some(())
 }
 
 /// Reads the next field. Of a value only the length, which is returned.
-fn field(encoded: &[u8], at: &mut usize, fields: &mut Fields) -> Option<Option<usize>> {
+fn parse_field(encoded: &[u8], at: &mut usize, fields: &mut Fields) -> Option<Option<usize>> {
     let first = *at == 0;
     let tag = encoded[*at];
     *at += 1;
@@ -135,7 +135,7 @@ pub(super) fn fields(encoded: &[u8]) -> Fields {
 /// The message, its key and value being views of the record.
 pub(super) fn decode(encoded: Bytes) -> KeyValue {
     let fields = fields(&encoded);
-    let kv = numbers(&encoded, &fields);
+    let kv = metadata(&encoded, &fields);
     let mut value = encoded;
     value.truncate(fields.value.end);
     value.advance(fields.value.start.min(value.len()));
@@ -147,7 +147,7 @@ pub(super) fn decode(encoded: Bytes) -> KeyValue {
 }
 
 /// The message without value and lease.
-pub(super) fn numbers(encoded: &Bytes, fields: &Fields) -> KeyValue {
+pub(super) fn metadata(encoded: &Bytes, fields: &Fields) -> KeyValue {
     KeyValue {
         key: encoded.slice(fields.key.clone()),
         create_revision: fields.create,
@@ -213,7 +213,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn encoding_is_the_canonical_one(
+        fn encoding_matches_prost(
             key in proptest::collection::vec(any::<u8>(), 0..200),
             value in proptest::collection::vec(any::<u8>(), 0..300),
             create in 0i64..300, modified in any::<i64>(), version in 0i64..3, lease in any::<i64>(),
@@ -231,7 +231,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_parse_or_do_not_but_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..40)) {
+        fn parsing_arbitrary_bytes_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..40)) {
             let _ = key(&bytes);
             if let Some(fields) = parse(&bytes) {
                 prop_assert_eq!(key(&bytes), &bytes[fields.key]);
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_is_read_only_if_its_key_comes_first() {
+    fn record_parses_only_if_its_key_comes_first() {
         assert_eq!(parse(b"\x10\x02\x0a\x01k"), None);
         assert_eq!(parse(b"\x0a\x05foo"), None);
         assert_eq!(parse(b""), Some(Fields::default()));

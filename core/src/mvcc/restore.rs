@@ -6,20 +6,20 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::Row;
-use super::arena::{Arena, LONE_RECORD_BYTES, Lane, Location, NewRow};
+use super::abbreviated_keys;
+use super::arena::{Arena, LARGE_RECORD_BYTES, Lane, Location, NewRow};
+use super::backing_file::BackingFile;
 use super::compact;
-use super::heads;
-use super::index::{Headed, Index};
-use super::packed::Stored;
-use super::packer::VALUE_BYTES_MIN;
+use super::compressor::VALUE_BYTES_MIN;
+use super::index::{Index, SortableRow};
 use super::record;
-use super::source::Source;
 use super::store::Store;
+use super::stored_record::StoredRecord;
 use crate::museum::{self, Bug};
 use crate::types::{LeaseId, Revision};
 
 /// Rows are sorted by so many heads at most, one after the other. What keys share beyond that is compared.
-const HEADS_MAX: usize = if cfg!(test) { 3 } else { 12 };
+const RADIX_PASSES_MAX: usize = if cfg!(test) { 3 } else { 12 };
 
 /// So few rows stay in the processor's cache while they are compared.
 const COMPARED_ROWS_MAX: usize = if cfg!(test) { 2 } else { 16 };
@@ -60,7 +60,7 @@ impl Store {
         finished: Option<Revision>,
     ) -> Result<Restored, RestoreError<E>> {
         Self::restore_from(
-            &Source::new("the checkpoint", None),
+            &BackingFile::new("the checkpoint", None),
             rows,
             scheduled,
             finished,
@@ -69,7 +69,7 @@ impl Store {
 
     /// The same of rows that lie in this file.
     pub(crate) fn restore_from<E>(
-        source: &Arc<Source>,
+        source: &Arc<BackingFile>,
         rows: impl Iterator<Item = Result<Row, E>>,
         scheduled: Option<Revision>,
         finished: Option<Revision>,
@@ -79,7 +79,7 @@ impl Store {
         let finished = finished.filter(|_| !is_lost);
         let mut store = Self::new();
         let mut state = store.shared.write();
-        let mut unsorted = Unsorted::default();
+        let mut unsorted = UnsortedRows::default();
         let mut leased = Vec::new();
         let mut last = (0, -1);
         for row in rows {
@@ -88,18 +88,18 @@ impl Store {
             if (main, sub) <= last || i32::try_from(sub).is_err() {
                 return Err(RestoreError::Disordered { main, sub });
             }
-            let is_gone = row.tombstone && finished == Some(Revision(main));
-            if is_gone && museum::strikes(Bug::RevisionFromRows) {
+            let is_boundary_tombstone = row.tombstone && finished == Some(Revision(main));
+            if is_boundary_tombstone && museum::strikes(Bug::RevisionFromRows) {
                 continue;
             }
             last = (main, sub);
             let fields =
                 record::parse(&row.key_value).ok_or(RestoreError::Damaged { main, sub })?;
-            let is_long = fields.value.len() >= VALUE_BYTES_MIN;
-            let location = append(&mut state.arena, &row, is_long.then_some(source));
+            let is_large = fields.value.len() >= VALUE_BYTES_MIN;
+            let location = append(&mut state.arena, &row, is_large.then_some(source));
             state.history.push(last, location);
-            let image_bytes = state.image_row_bytes(location);
-            state.image_bytes += image_bytes;
+            let row_bytes = state.checkpoint_row_bytes(location);
+            state.checkpoint_bytes += row_bytes;
             if fields.lease != 0 && !row.tombstone {
                 leased.push((location, LeaseId(fields.lease)));
             }
@@ -108,14 +108,14 @@ impl Store {
         }
         state.newest = last.0;
         let (rows, prefix_len) = unsorted.finish(&state.arena);
-        let mut newest = link(&mut state.arena, rows, prefix_len);
+        let mut newest = link_versions(&mut state.arena, rows, prefix_len);
         if is_lost {
-            newest.retain(|Headed { row, .. }| {
+            newest.retain(|SortableRow { row, .. }| {
                 !row.is_tombstone() || !state.arena.previous(*row).is_none()
             });
         }
         state.index = Index::build(&state.arena, &newest, prefix_len);
-        let attached = attached(&state.arena, &newest, leased);
+        let leased_keys = leased_keys(&state.arena, &newest, leased);
 
         let number = |revision: Option<Revision>| revision.map(|revision| revision.0);
         state.finished = number(finished);
@@ -138,12 +138,12 @@ impl Store {
         store.shared.publish(&state);
         drop(state);
         store.jobs.extend(job);
-        Ok((store, attached))
+        Ok((store, leased_keys))
     }
 }
 
 /// Adds a row, whose value is borrowed if there is a source.
-fn append(arena: &mut Arena, row: &Row, source: Option<&Arc<Source>>) -> Location {
+fn append(arena: &mut Arena, row: &Row, source: Option<&Arc<BackingFile>>) -> Location {
     let new = NewRow {
         previous: Location::NONE,
         main: row.main,
@@ -151,13 +151,13 @@ fn append(arena: &mut Arena, row: &Row, source: Option<&Arc<Source>>) -> Locatio
         tombstone: row.tombstone,
     };
     let encoded = &row.key_value;
-    if let Some(record) = source.and_then(|source| Stored::borrowing(encoded, source)) {
+    if let Some(record) = source.and_then(|source| StoredRecord::file_backed(encoded, source)) {
         return arena.append_stored(Lane::New, new, record);
     }
-    if encoded.len() >= LONE_RECORD_BYTES {
+    if encoded.len() >= LARGE_RECORD_BYTES {
         // A copy: the view would keep all of the image for ever.
         let (bytes, base) = (Bytes::copy_from_slice(encoded), None);
-        return arena.append_stored(Lane::New, new, Stored { bytes, base });
+        return arena.append_stored(Lane::New, new, StoredRecord { bytes, base });
     }
     arena.append(Lane::New, new, encoded.len(), |out| {
         out.extend_from_slice(encoded)
@@ -166,26 +166,26 @@ fn append(arena: &mut Arena, row: &Row, source: Option<&Arc<Source>>) -> Locatio
 
 /// Rows as they come. Their heads are made while their records are at hand.
 #[derive(Default)]
-struct Unsorted {
-    rows: Vec<Headed>,
+struct UnsortedRows {
+    rows: Vec<SortableRow>,
     /// What all keys begin with; none before the first.
     prefix: Option<Vec<u8>>,
     /// So many of the first rows have heads after a longer prefix.
     outdated: usize,
 }
 
-impl Unsorted {
+impl UnsortedRows {
     fn push(&mut self, key: &[u8], main: i64, row: Location) {
         // The empty key of a revision bump does not count.
         if !key.is_empty() {
             let prefix = self.prefix.get_or_insert_with(|| key.to_vec());
             if !key.starts_with(prefix) {
-                prefix.truncate(heads::common(prefix, key).len());
+                prefix.truncate(abbreviated_keys::common_prefix(prefix, key).len());
                 self.outdated = self.rows.len();
             }
         }
-        let headed = Headed::new(key, self.prefix_len(), main, row);
-        self.rows.push(headed);
+        let sortable = SortableRow::new(key, self.prefix_len(), main, row);
+        self.rows.push(sortable);
     }
 
     fn prefix_len(&self) -> usize {
@@ -193,21 +193,30 @@ impl Unsorted {
     }
 
     /// All rows, with heads after the same number of bytes, which is told.
-    fn finish(mut self, arena: &Arena) -> (Vec<Headed>, usize) {
+    fn finish(mut self, arena: &Arena) -> (Vec<SortableRow>, usize) {
         let prefix_len = self.prefix_len();
-        for headed in &mut self.rows[..self.outdated] {
-            *headed = Headed::new(arena.key(headed.row), prefix_len, headed.main, headed.row);
+        for sortable in &mut self.rows[..self.outdated] {
+            *sortable = SortableRow::new(
+                arena.key(sortable.row),
+                prefix_len,
+                sortable.main,
+                sortable.row,
+            );
         }
         (self.rows, prefix_len)
     }
 }
 
 /// Chains the rows of each key; returns the newest row of each, in key order.
-fn link(arena: &mut Arena, mut rows: Vec<Headed>, prefix_len: usize) -> Vec<Headed> {
-    sort(arena, &mut rows, prefix_len, HEADS_MAX);
+fn link_versions(
+    arena: &mut Arena,
+    mut rows: Vec<SortableRow>,
+    prefix_len: usize,
+) -> Vec<SortableRow> {
+    sort(arena, &mut rows, prefix_len, RADIX_PASSES_MAX);
     // Each is the newest of its key if the next one has another.
     rows.dedup_by(|next, last| {
-        let is_same = next.head == last.head && arena.key(next.row) == arena.key(last.row);
+        let is_same = next.abbrev == last.abbrev && arena.key(next.row) == arena.key(last.row);
         if is_same {
             arena.set_previous(next.row, last.row);
             *last = *next;
@@ -221,28 +230,30 @@ fn link(arena: &mut Arena, mut rows: Vec<Headed>, prefix_len: usize) -> Vec<Head
 ///
 /// Keys of Kubernetes share much more than one head. To compare them is to look at two records, which lie anywhere; to take
 /// the next head of each is one look a row.
-fn sort(arena: &Arena, rows: &mut [Headed], offset: usize, heads_left: usize) {
-    rows.sort_by_key(|headed| headed.head);
-    let key = |headed: &Headed| arena.key(headed.row);
+fn sort(arena: &Arena, rows: &mut [SortableRow], offset: usize, passes_left: usize) {
+    rows.sort_by_key(|sortable| sortable.abbrev);
+    let key = |sortable: &SortableRow| arena.key(sortable.row);
     let next = offset + size_of::<u128>();
-    for equal in rows.chunk_by_mut(|one, other| one.head == other.head) {
-        if equal.len() <= COMPARED_ROWS_MAX || heads_left == 1 || key(&equal[0]).len() <= next {
+    for equal in rows.chunk_by_mut(|one, other| one.abbrev == other.abbrev) {
+        if equal.len() <= COMPARED_ROWS_MAX || passes_left == 1 || key(&equal[0]).len() <= next {
             equal.sort_by(|one, other| key(one).cmp(key(other)));
             continue;
         }
-        let head = equal[0].head;
-        for headed in &mut *equal {
-            *headed = Headed::new(key(headed), next, headed.main, headed.row);
+        let abbrev = equal[0].abbrev;
+        for sortable in &mut *equal {
+            *sortable = SortableRow::new(key(sortable), next, sortable.main, sortable.row);
         }
-        sort(arena, equal, next, heads_left - 1);
-        equal.iter_mut().for_each(|headed| headed.head = head);
+        sort(arena, equal, next, passes_left - 1);
+        equal
+            .iter_mut()
+            .for_each(|sortable| sortable.abbrev = abbrev);
     }
 }
 
 /// The keys whose newest row is one of those with a lease.
-fn attached(
+fn leased_keys(
     arena: &Arena,
-    newest: &[Headed],
+    newest: &[SortableRow],
     mut leased: Vec<(Location, LeaseId)>,
 ) -> Vec<(LeaseId, Bytes)> {
     if leased.is_empty() {
@@ -253,7 +264,7 @@ fn attached(
         let found = leased.binary_search_by_key(row, |(row, _)| *row).ok()?;
         Some((leased[found].1, Bytes::copy_from_slice(arena.key(*row))))
     };
-    let rows = newest.iter().map(|headed| &headed.row);
+    let rows = newest.iter().map(|sortable| &sortable.row);
     rows.filter_map(lease_of).collect()
 }
 
@@ -275,7 +286,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn keys_that_share_long_beginnings_are_restored_with_their_history(
+        fn keys_with_long_common_prefixes_are_restored_with_their_history(
             keys in vec(key(), 1..40), puts in vec(any::<prop::sample::Index>(), 1..120),
         ) {
             let mut store = Store::new();

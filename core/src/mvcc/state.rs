@@ -12,18 +12,18 @@ use bytes::Bytes;
 use super::HashKv;
 use super::arena::{Arena, Lane, Location, NewRow};
 use super::history::History;
-use super::hurry::{Hurried, Hurry};
-use super::index::{Index, Place};
-use super::packed::Stored;
+use super::index::{Index, IndexPosition};
+use super::priority_boost::{BoostedGuard, PriorityBoost};
 use super::record::{self, Fields};
+use super::stored_record::StoredRecord;
 use super::streaming::Registry;
 use crate::error::RequestError;
 
 /// Steps along keys or older rows that are made under one hold of the lock.
-pub(super) const SLICE_KEYS: usize = if cfg!(test) { 4 } else { 128 };
+pub(super) const SCAN_STEPS_MAX: usize = if cfg!(test) { 4 } else { 128 };
 
 /// What a row takes in the image besides its record: key, and the element in a page's table.
-const IMAGE_ROW_BYTES: u64 = 17 + 16;
+const CHECKPOINT_ROW_BYTES: u64 = 17 + 16;
 
 /// The keys that a request names.
 #[derive(Clone, Copy, Debug)]
@@ -39,7 +39,7 @@ enum End<'a> {
     /// Exclusive.
     Before(&'a [u8]),
     /// Every key from the first on.
-    None,
+    Unbounded,
 }
 
 impl<'a> KeyRange<'a> {
@@ -47,7 +47,7 @@ impl<'a> KeyRange<'a> {
     pub(crate) fn new(key: &'a [u8], range_end: &'a [u8]) -> Self {
         let end = match range_end {
             [] => End::Single,
-            [0] => End::None,
+            [0] => End::Unbounded,
             end => End::Before(end),
         };
         Self { from: key, end }
@@ -62,9 +62,9 @@ pub(super) struct Shared {
     /// as soon as it has let go of it, and whoever has to be woken first would come too late for a tenth of a second.
     turnstile: RwLock<()>,
     /// Whether it is closed, so that nobody else has to look at it.
-    is_closed: AtomicBool,
+    is_writer_waiting: AtomicBool,
     /// What a thread does while it has the lock that the mutator may come to wait for.
-    pub(super) hurry: OnceLock<Hurry>,
+    pub(super) priority_boost: OnceLock<PriorityBoost>,
     /// Revisions that are read for longer than one hold of the lock, each with its number of readers.
     pins: RwLock<BTreeMap<i64, usize>>,
     /// Responses in progress that the relocator has not seen yet.
@@ -81,8 +81,8 @@ impl Shared {
         Self {
             state: RwLock::new(state),
             turnstile: RwLock::default(),
-            is_closed: AtomicBool::new(false),
-            hurry: OnceLock::new(),
+            is_writer_waiting: AtomicBool::new(false),
+            priority_boost: OnceLock::new(),
             pins: RwLock::default(),
             streams: Registry::default(),
             revision,
@@ -90,11 +90,11 @@ impl Shared {
         }
     }
 
-    pub(super) fn read(&self) -> Hurried<RwLockReadGuard<'_, State>> {
-        if self.is_closed.load(Ordering::Relaxed) {
+    pub(super) fn read(&self) -> BoostedGuard<RwLockReadGuard<'_, State>> {
+        if self.is_writer_waiting.load(Ordering::Relaxed) {
             drop(self.turnstile.read());
         }
-        Hurried::hold(self.hurry.get(), || {
+        BoostedGuard::acquire(self.priority_boost.get(), || {
             self.state.read().expect("the mutator has not panicked")
         })
     }
@@ -105,16 +105,16 @@ impl Shared {
             Err(TryLockError::WouldBlock) => {}
             state => return state.expect("the mutator has not panicked"),
         }
-        let _closed = self.turnstile.write();
-        self.is_closed.store(true, Ordering::Relaxed);
+        let _turnstile = self.turnstile.write();
+        self.is_writer_waiting.store(true, Ordering::Relaxed);
         let state = self.state.write();
-        self.is_closed.store(false, Ordering::Relaxed);
+        self.is_writer_waiting.store(false, Ordering::Relaxed);
         state.expect("the mutator has not panicked")
     }
 
     /// For work that can wait for any number of readers.
-    pub(super) fn write_at_leisure(&self) -> Hurried<RwLockWriteGuard<'_, State>> {
-        Hurried::hold(self.hurry.get(), || {
+    pub(super) fn write_background(&self) -> BoostedGuard<RwLockWriteGuard<'_, State>> {
+        BoostedGuard::acquire(self.priority_boost.get(), || {
             self.state.write().expect("the mutator has not panicked")
         })
     }
@@ -154,7 +154,7 @@ impl Shared {
     }
 
     /// The lowest pinned revision. Called under the write lock.
-    pub(super) fn pinned(&self) -> Option<i64> {
+    pub(super) fn lowest_pin(&self) -> Option<i64> {
         self.pins
             .read()
             .expect("pins are counted without panics")
@@ -165,11 +165,11 @@ impl Shared {
 
 /// A hash that a compaction has made.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Remembered {
+pub(super) struct CompactionHash {
     pub(super) hash: HashKv,
     /// Whether it can be compared: where no key was left, a member that has compacted has another hash than one that has
     /// not, as in etcd.
-    pub(super) is_telling: bool,
+    pub(super) is_comparable: bool,
 }
 
 /// The store's data.
@@ -192,9 +192,9 @@ pub(super) struct State {
     /// The last compaction whose rows are gone.
     pub(super) finished: Option<i64>,
     /// Hashes made by the latest compactions, in the order of their revision.
-    pub(super) hashes: VecDeque<Remembered>,
+    pub(super) hashes: VecDeque<CompactionHash>,
     /// Bytes that the rows take in the image.
-    pub(super) image_bytes: u64,
+    pub(super) checkpoint_bytes: u64,
     /// Counts the times that the whole store was replaced.
     pub(super) epoch: u64,
 }
@@ -212,17 +212,21 @@ impl State {
             scheduled: None,
             finished: None,
             hashes: VecDeque::new(),
-            image_bytes: 0,
+            checkpoint_bytes: 0,
             epoch: 0,
         }
     }
 
     /// The revision to read at when a request asks for one, 0 or less being the current one.
-    pub(super) fn readable(&self, asked: i64, current: i64) -> Result<i64, RequestError> {
-        if asked > current {
+    pub(super) fn resolve_revision(
+        &self,
+        requested: i64,
+        current: i64,
+    ) -> Result<i64, RequestError> {
+        if requested > current {
             return Err(RequestError::FutureRev);
         }
-        let revision = if asked <= 0 { current } else { asked };
+        let revision = if requested <= 0 { current } else { requested };
         if revision < self.compacted {
             Err(RequestError::Compacted)
         } else {
@@ -233,19 +237,19 @@ impl State {
     /// The row of the key that counts at a revision; a tombstone or [`Location::NONE`] if the key does not exist.
     pub(super) fn get(&self, key: &[u8], revision: i64) -> Location {
         match self.index.find(&self.arena, key) {
-            Ok(place) => self.at(self.index.row(place), revision, &mut 0),
+            Ok(position) => self.row_at(self.index.row(position), revision, &mut 0),
             Err(_) => Location::NONE,
         }
     }
 
     /// The record of a key that exists at a revision.
-    pub(super) fn find(&self, key: &[u8], revision: i64) -> Option<Stored> {
+    pub(super) fn find(&self, key: &[u8], revision: i64) -> Option<StoredRecord> {
         let row = self.get(key, revision);
         (!row.is_tombstone()).then(|| self.arena.share(row))
     }
 
     /// From the newest row of a key, the newest that is not above a revision. Counts its steps.
-    pub(super) fn at(&self, newest: Location, revision: i64, steps: &mut usize) -> Location {
+    pub(super) fn row_at(&self, newest: Location, revision: i64, steps: &mut usize) -> Location {
         let mut row = newest;
         if self.newest > revision {
             while !row.is_none() && self.arena.main(row) > revision {
@@ -265,15 +269,15 @@ impl State {
         revision: i64,
         mut visit: impl FnMut(Location) -> bool,
     ) -> Option<Bytes> {
-        let (from, to) = self.places(keys, resume);
+        let (from, to) = self.index_bounds(keys, resume);
         let mut steps = 0;
         let mut last = Location::NONE;
         for (_, newest) in self.index.iter(from, to) {
-            if steps >= SLICE_KEYS {
+            if steps >= SCAN_STEPS_MAX {
                 return Some(self.arena.share_key(last));
             }
             steps += 1;
-            let row = self.at(newest, revision, &mut steps);
+            let row = self.row_at(newest, revision, &mut steps);
             if !row.is_tombstone() && !visit(row) {
                 return None;
             }
@@ -283,11 +287,11 @@ impl State {
     }
 
     /// The number of keys that exist at a revision, if that can be told without visiting them.
-    pub(super) fn count_at_once(&self, keys: KeyRange<'_>, revision: i64) -> Option<u64> {
+    pub(super) fn count_without_scan(&self, keys: KeyRange<'_>, revision: i64) -> Option<u64> {
         if self.newest > revision {
             return None;
         }
-        let (from, to) = self.places(keys, None);
+        let (from, to) = self.index_bounds(keys, None);
         Some(self.index.count_live(from, to))
     }
 
@@ -300,11 +304,11 @@ impl State {
         revision: i64,
         count: &mut u64,
     ) -> Option<Bytes> {
-        let (from, to) = self.places(keys, resume);
+        let (from, to) = self.index_bounds(keys, resume);
         let mut steps = 0;
         let mut last = Location::NONE;
         for part in self.index.leaves(from, to) {
-            if steps >= SLICE_KEYS && !last.is_none() {
+            if steps >= SCAN_STEPS_MAX && !last.is_none() {
                 return Some(self.arena.share_key(last));
             }
             steps += 1;
@@ -313,7 +317,7 @@ impl State {
             } else {
                 for newest in part.rows {
                     steps += 1;
-                    let row = self.at(*newest, revision, &mut steps);
+                    let row = self.row_at(*newest, revision, &mut steps);
                     *count += u64::from(!row.is_tombstone());
                 }
             }
@@ -323,7 +327,11 @@ impl State {
     }
 
     /// The bounds of a range in the index, or of what remains of it.
-    fn places(&self, keys: KeyRange<'_>, resume: Option<&Bytes>) -> (Place, Place) {
+    fn index_bounds(
+        &self,
+        keys: KeyRange<'_>,
+        resume: Option<&Bytes>,
+    ) -> (IndexPosition, IndexPosition) {
         let from = match resume {
             None => self.index.find(&self.arena, keys.from),
             Some(last) => self.index.find(&self.arena, last).map(Index::after),
@@ -331,24 +339,24 @@ impl State {
         let to = match keys.end {
             End::Single => from.map(Index::after),
             End::Before(end) => self.index.find(&self.arena, end),
-            End::None => Ok(self.index.end()),
+            End::Unbounded => Ok(self.index.end()),
         };
         (
-            from.unwrap_or_else(|place| place),
-            to.unwrap_or_else(|place| place),
+            from.unwrap_or_else(|position| position),
+            to.unwrap_or_else(|position| position),
         )
     }
 
     /// The numbers that a put of this key at this revision gets, and the lease that the key has until then.
-    pub(super) fn numbers(&self, key: &[u8], main: i64) -> (Fields, i64) {
+    pub(super) fn next_metadata(&self, key: &[u8], main: i64) -> (Fields, i64) {
         let newest = self
             .index
             .find(&self.arena, key)
-            .map_or(Location::NONE, |place| self.index.row(place));
-        self.numbers_after(newest, main)
+            .map_or(Location::NONE, |position| self.index.row(position));
+        self.metadata_after(newest, main)
     }
 
-    fn numbers_after(&self, newest: Location, main: i64) -> (Fields, i64) {
+    fn metadata_after(&self, newest: Location, main: i64) -> (Fields, i64) {
         if newest.is_tombstone() {
             return (
                 Fields {
@@ -360,7 +368,7 @@ impl State {
                 0,
             );
         }
-        let old = self.arena.numbers(newest);
+        let old = self.arena.metadata(newest);
         let new = Fields {
             create: old.create,
             modified: main,
@@ -379,9 +387,9 @@ impl State {
         lease: i64,
     ) -> i64 {
         let found = self.index.find(&self.arena, key);
-        let newest = found.map_or(Location::NONE, |place| self.index.row(place));
-        let (mut numbers, old_lease) = self.numbers_after(newest, revision.0);
-        numbers.lease = lease;
+        let newest = found.map_or(Location::NONE, |position| self.index.row(position));
+        let (mut metadata, old_lease) = self.metadata_after(newest, revision.0);
+        metadata.lease = lease;
         let row = NewRow {
             previous: newest,
             main: revision.0,
@@ -390,16 +398,16 @@ impl State {
         };
         let len_max = record::len_max(key, value);
         let location = self.arena.append(Lane::New, row, len_max, |out| {
-            record::encode(out, key, &numbers, value)
+            record::encode(out, key, &metadata, value)
         });
         self.link(found, key, revision, location);
         old_lease
     }
 
     /// Adds a put whose record was made beforehand.
-    pub(super) fn put_stored(&mut self, revision: (i64, i64), key: &[u8], record: Stored) {
+    pub(super) fn put_stored(&mut self, revision: (i64, i64), key: &[u8], record: StoredRecord) {
         let found = self.index.find(&self.arena, key);
-        let newest = found.map_or(Location::NONE, |place| self.index.row(place));
+        let newest = found.map_or(Location::NONE, |position| self.index.row(position));
         let row = NewRow {
             previous: newest,
             main: revision.0,
@@ -411,12 +419,12 @@ impl State {
     }
 
     /// Deletes the key of an existing row; returns that row's record.
-    pub(super) fn delete(&mut self, revision: (i64, i64), newest: Location) -> Stored {
+    pub(super) fn delete(&mut self, revision: (i64, i64), newest: Location) -> StoredRecord {
         let deleted = self.arena.share(newest);
         let key = deleted.key();
-        let place = self.index.find(&self.arena, key);
+        let position = self.index.find(&self.arena, key);
         assert_eq!(
-            place.map(|place| self.index.row(place)),
+            position.map(|position| self.index.row(position)),
             Ok(newest),
             "only the newest row can be deleted"
         );
@@ -430,28 +438,28 @@ impl State {
         let location = self.arena.append(Lane::New, row, len_max, |out| {
             record::encode_tombstone(out, key)
         });
-        self.link(place, key, revision, location);
+        self.link(position, key, revision, location);
         deleted
     }
 
     fn link(
         &mut self,
-        found: Result<Place, Place>,
+        found: Result<IndexPosition, IndexPosition>,
         key: &[u8],
         revision: (i64, i64),
         row: Location,
     ) {
         match found {
-            Ok(place) => self.index.replace(&self.arena, place, row),
-            Err(place) => self.index.insert(&self.arena, place, key, row),
+            Ok(position) => self.index.replace(&self.arena, position, row),
+            Err(position) => self.index.insert(&self.arena, position, key, row),
         }
         self.history.push(revision, row);
         self.newest = revision.0;
-        self.image_bytes += self.image_row_bytes(row);
+        self.checkpoint_bytes += self.checkpoint_row_bytes(row);
     }
 
     /// Bytes that a row takes in the image.
-    pub(super) fn image_row_bytes(&self, row: Location) -> u64 {
-        IMAGE_ROW_BYTES + u64::from(row.is_tombstone()) + self.arena.record_len(row) as u64
+    pub(super) fn checkpoint_row_bytes(&self, row: Location) -> u64 {
+        CHECKPOINT_ROW_BYTES + u64::from(row.is_tombstone()) + self.arena.record_len(row) as u64
     }
 }

@@ -7,35 +7,35 @@ use bytes::Bytes;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::KeyValue;
 
-use super::arena::{LONE_RECORD_BYTES, Location};
-use super::compact::Job;
+use super::arena::{LARGE_RECORD_BYTES, Location};
+use super::backing_file::BackingFile;
+use super::compact::CompactionJob;
 use super::counts::Counts;
 use super::index::PREFETCHED_KEYS;
-use super::packed::Stored;
-use super::range::{self, Count};
+use super::range::{self, TotalCount};
 use super::record::Fields;
-use super::source::Source;
 use super::state::{KeyRange, Shared, State};
+use super::stored_record::StoredRecord;
 use super::view::View;
-use super::{compare, packer, record};
+use super::{compare, compressor, record};
 use crate::error::RequestError;
 use crate::types::{Index, LeaseId, Revision};
 
 /// What an empty database image takes.
-const IMAGE_BYTES_MIN: u64 = 20 << 10;
+const CHECKPOINT_BYTES_MIN: u64 = 20 << 10;
 
 /// The store, as its only writer holds it. Reading is done through a [`View`].
 #[derive(Debug)]
 pub struct Store {
     pub(super) shared: Arc<Shared>,
     /// Compactions whose rows are still to be removed, oldest first.
-    pub(super) jobs: VecDeque<Job>,
+    pub(super) jobs: VecDeque<CompactionJob>,
     /// Whether the last step of a compaction had to wait for a reader.
-    pub(super) is_held: bool,
+    pub(super) is_compaction_blocked: bool,
     /// Whether the last transaction left more unpacked than may be.
-    is_behind: bool,
+    is_compression_behind: bool,
     /// Where the values of puts lie, while that is a file.
-    source: Option<Arc<Source>>,
+    source: Option<Arc<BackingFile>>,
     /// The entry of the log that is being applied.
     entry: Index,
     /// How it was used; what another store did before it took this one's place is not counted.
@@ -54,8 +54,8 @@ impl Store {
         Self {
             shared: Arc::new(Shared::new(State::new())),
             jobs: VecDeque::new(),
-            is_held: false,
-            is_behind: false,
+            is_compaction_blocked: false,
+            is_compression_behind: false,
             source: None,
             entry: Index(0),
             counts: Counts::default(),
@@ -101,11 +101,11 @@ impl Store {
             let state = self.shared.read();
             state.find(key, state.revision)
         };
-        found.map(Stored::decode)
+        found.map(StoredRecord::decode)
     }
 
     /// From now on the values of puts lie in this file, and long ones are left there; or no longer.
-    pub(crate) fn borrow_from(&mut self, source: Option<Arc<Source>>) {
+    pub(crate) fn set_backing_file(&mut self, source: Option<Arc<BackingFile>>) {
         self.source = source;
     }
 
@@ -122,18 +122,18 @@ impl Store {
 
     /// Begins a transaction.
     pub fn begin(&mut self) -> WriteTxn<'_> {
-        if std::mem::take(&mut self.is_behind) {
-            packer::catch_up(&self.shared);
+        if std::mem::take(&mut self.is_compression_behind) {
+            compressor::catch_up(&self.shared);
         }
-        let before = self.shared.revision();
+        let start_revision = self.shared.revision();
         WriteTxn {
             shared: &self.shared,
             guard: None,
-            before,
+            start_revision,
             changes: 0,
-            did: Counts::default(),
+            txn_counts: Counts::default(),
             counts: &mut self.counts,
-            is_behind: &mut self.is_behind,
+            is_compression_behind: &mut self.is_compression_behind,
             source: self.source.as_ref(),
             entry: self.entry,
         }
@@ -182,21 +182,21 @@ pub struct WriteTxn<'a> {
     /// The lock is kept from one change to the next, but not while ranges are read.
     guard: Option<RwLockWriteGuard<'a, State>>,
     /// The revision before the transaction.
-    before: i64,
+    start_revision: i64,
     changes: i64,
     /// What it has done so far.
-    did: Counts,
+    txn_counts: Counts,
     /// Where that is added at the end.
     counts: &'a mut Counts,
-    is_behind: &'a mut bool,
-    source: Option<&'a Arc<Source>>,
+    is_compression_behind: &'a mut bool,
+    source: Option<&'a Arc<BackingFile>>,
     entry: Index,
 }
 
 impl<'a> WriteTxn<'a> {
     /// The revision that reads of the transaction see: one more than before once something changed.
     pub fn revision(&self) -> Revision {
-        Revision(self.before + i64::from(self.changes > 0))
+        Revision(self.start_revision + i64::from(self.changes > 0))
     }
 
     /// The key as the transaction sees it.
@@ -205,41 +205,46 @@ impl<'a> WriteTxn<'a> {
             Some(state) => state.find(key, self.revision().0),
             None => self.shared.read().find(key, self.revision().0),
         };
-        found.map(Stored::decode)
+        found.map(StoredRecord::decode)
     }
 
     /// Answers a range as the transaction sees it.
     pub fn range(&mut self, request: &pb::RangeRequest) -> Result<pb::RangeResponse, RequestError> {
         self.guard = None;
-        self.did.ranges += 1;
-        range::range(self.shared, Some(self.revision().0), request, Count::Wanted)
+        self.txn_counts.ranges += 1;
+        range::range(
+            self.shared,
+            Some(self.revision().0),
+            request,
+            TotalCount::Exact,
+        )
     }
 
     /// Writes a key; returns the lease that it had, 0 for none.
     pub fn put(&mut self, key: &[u8], value: &[u8], lease: LeaseId) -> LeaseId {
         self.count_put(key, value);
-        if key.len() + value.len() >= LONE_RECORD_BYTES {
-            return self.put_long(key, lease, |numbers| {
+        if key.len() + value.len() >= LARGE_RECORD_BYTES {
+            return self.put_large(key, lease, |metadata| {
                 let mut encoded = Vec::with_capacity(record::len_max(key, value));
-                record::encode(&mut encoded, key, numbers, value);
+                record::encode(&mut encoded, key, metadata, value);
                 encoded.shrink_to_fit();
                 let (bytes, base) = (Bytes::from(encoded), None);
-                Stored { bytes, base }
+                StoredRecord { bytes, base }
             });
         }
-        let revision = self.take_revision();
+        let revision = self.next_revision();
         LeaseId(self.state().put(revision, key, value, lease.0))
     }
 
     /// The same with a value that may be kept instead of copied; see [`Store::borrow_from`].
     pub(crate) fn put_shared(&mut self, key: &[u8], value: &Bytes, lease: LeaseId) -> LeaseId {
-        let is_long = value.len() >= packer::VALUE_BYTES_MIN;
-        let Some(source) = self.source.filter(|_| is_long) else {
+        let is_large = value.len() >= compressor::VALUE_BYTES_MIN;
+        let Some(source) = self.source.filter(|_| is_large) else {
             return self.put(key, value, lease);
         };
         self.count_put(key, value);
-        self.put_long(key, lease, |numbers| {
-            Stored::borrowing_put(key, numbers, value.clone(), source)
+        self.put_large(key, lease, |metadata| {
+            StoredRecord::file_backed_put(key, metadata, value.clone(), source)
         })
     }
 
@@ -248,9 +253,9 @@ impl<'a> WriteTxn<'a> {
         &mut self,
         key: &[u8],
         range_end: &[u8],
-        mut deleted: impl FnMut(&[u8], LeaseId),
+        mut on_delete: impl FnMut(&[u8], LeaseId),
     ) -> i64 {
-        self.did.deletes += 1;
+        self.txn_counts.deletes += 1;
         let keys = KeyRange::new(key, range_end);
         let mut resume = None;
         let mut count = 0;
@@ -263,9 +268,9 @@ impl<'a> WriteTxn<'a> {
                 true
             });
             for row in rows {
-                let revision = self.take_revision();
+                let revision = self.next_revision();
                 let row = self.state().delete(revision, row);
-                deleted(row.key(), LeaseId(row.lease()));
+                on_delete(row.key(), LeaseId(row.lease()));
                 count += 1;
             }
             if resume.is_none() {
@@ -281,22 +286,22 @@ impl<'a> WriteTxn<'a> {
     }
 
     fn count_put(&mut self, key: &[u8], value: &[u8]) {
-        self.did.puts += 1;
-        self.did.put_bytes += (key.len() + value.len()) as u64;
+        self.txn_counts.puts += 1;
+        self.txn_counts.put_bytes += (key.len() + value.len()) as u64;
     }
 
     /// A long record is made without holding the lock.
-    fn put_long(
+    fn put_large(
         &mut self,
         key: &[u8],
         lease: LeaseId,
-        make: impl FnOnce(&Fields) -> Stored,
+        encode: impl FnOnce(&Fields) -> StoredRecord,
     ) -> LeaseId {
         self.guard = None;
-        let revision = self.take_revision();
-        let (mut numbers, old_lease) = self.shared.read().numbers(key, revision.0);
-        numbers.lease = lease.0;
-        let record = make(&numbers);
+        let revision = self.next_revision();
+        let (mut metadata, old_lease) = self.shared.read().next_metadata(key, revision.0);
+        metadata.lease = lease.0;
+        let record = encode(&metadata);
         self.state().put_stored(revision, key, record);
         LeaseId(old_lease)
     }
@@ -309,15 +314,15 @@ impl<'a> WriteTxn<'a> {
         })
     }
 
-    fn take_revision(&mut self) -> (i64, i64) {
+    fn next_revision(&mut self) -> (i64, i64) {
         self.changes += 1;
-        (self.before + 1, self.changes - 1)
+        (self.start_revision + 1, self.changes - 1)
     }
 }
 
 impl Drop for WriteTxn<'_> {
     fn drop(&mut self) {
-        self.counts.end_txn(&self.did);
+        self.counts.end_txn(&self.txn_counts);
         // Half a transaction that a panic left must not be seen.
         if self.changes > 0 && !std::thread::panicking() {
             let revision = self.revision().0;
@@ -325,7 +330,7 @@ impl Drop for WriteTxn<'_> {
             let state = self.state();
             state.revision = revision;
             shared.publish(state);
-            *self.is_behind = packer::is_behind(&state.arena);
+            *self.is_compression_behind = compressor::is_behind(&state.arena);
         }
     }
 }
@@ -334,6 +339,6 @@ impl State {
     /// Bytes of the database image.
     pub(super) fn size_bytes(&self) -> u64 {
         // Pages are filled to about 98 %, and one page in a few hundred is a branch.
-        IMAGE_BYTES_MIN + self.image_bytes + self.image_bytes / 40
+        CHECKPOINT_BYTES_MIN + self.checkpoint_bytes + self.checkpoint_bytes / 40
     }
 }

@@ -16,9 +16,9 @@ use std::sync::{Arc, RwLock, RwLockWriteGuard, Weak};
 use prost::Message as _;
 
 use super::View;
-use super::listing::{Listing, Shown};
-use super::packed::{self, Stored};
+use super::listing::{Listing, Projection};
 use super::state::Shared;
+use super::stored_record::{self, StoredRecord};
 
 /// Compacted values that one response copies to memory without regard to its client's progress.
 const COPY_BYTES_MAX: usize = if cfg!(test) { 16 << 10 } else { 16 << 20 };
@@ -86,11 +86,11 @@ pub(super) struct Registry(RwLock<Vec<Weak<Rows>>>);
 #[derive(Debug)]
 pub(crate) struct Relocator {
     shared: Arc<Shared>,
-    responses: Vec<Response>,
+    responses: Vec<OpenResponse>,
 }
 
 #[derive(Debug)]
-struct Response {
+struct OpenResponse {
     rows: Weak<Rows>,
     /// Unsent rows at the last tick.
     unsent: usize,
@@ -139,7 +139,7 @@ impl Relocator {
     pub(crate) fn tick(&mut self) {
         let tracked = std::mem::take(&mut *lock(&self.shared.streams.0));
         self.responses
-            .extend(tracked.into_iter().map(Response::new));
+            .extend(tracked.into_iter().map(OpenResponse::new));
         self.responses
             .retain_mut(|response| response.tick().is_some());
     }
@@ -169,7 +169,7 @@ impl Relocator {
     }
 }
 
-impl Response {
+impl OpenResponse {
     fn new(rows: Weak<Rows>) -> Self {
         Self {
             rows,
@@ -210,7 +210,7 @@ impl Response {
     fn step(&mut self, shared: &Shared) -> Option<Pass> {
         let mut pass = self.pass.take()?;
         let rows = self.rows.upgrade()?;
-        let (shown, file_backed) = {
+        let (projection, file_backed) = {
             let guard = lock(&rows);
             let listing = guard.as_ref()?;
             let unsent = listing.rows.as_slice().iter().rev().enumerate();
@@ -220,11 +220,11 @@ impl Response {
             }
             let next = next.filter(|(_, row)| row.is_file_backed());
             let next: Vec<_> = next.map(|(at, row)| (at, row.clone())).collect();
-            (listing.shown, next)
+            (listing.projection, next)
         };
         pass.visited += STEP_ROWS;
         for (from_end, row) in &file_backed {
-            let Some(relocated) = relocate(shared, row, shown, pass.copies) else {
+            let Some(relocated) = relocate(shared, row, projection, pass.copies) else {
                 pass.compacted_bytes += row.record_len();
                 continue;
             };
@@ -249,20 +249,28 @@ impl Response {
 
 /// An equivalent of `row` that holds no file that the store has released. Returns `None` for a
 /// compacted row unless `copies` is set.
-fn relocate(shared: &Shared, row: &Stored, shown: Shown, copies: bool) -> Option<Stored> {
-    let in_memory = |bytes| Stored { bytes, base: None };
-    if shown != Shown::Record {
-        return Some(in_memory(shown.of(row.clone()).encode_to_vec().into()));
+fn relocate(
+    shared: &Shared,
+    row: &StoredRecord,
+    projection: Projection,
+    copies: bool,
+) -> Option<StoredRecord> {
+    let in_memory = |bytes| StoredRecord { bytes, base: None };
+    if projection != Projection::Record {
+        return Some(in_memory(
+            projection.apply(row.clone()).encode_to_vec().into(),
+        ));
     }
-    let modified = |row: &Stored| packed::fields(&row.bytes, row.is_packed()).modified;
+    let modified =
+        |row: &StoredRecord| stored_record::fields(&row.bytes, row.is_out_of_line()).modified;
     let current = {
         let state = shared.read();
         state.find(row.key(), modified(row).max(state.compacted))
     };
     // A key and a revision identify a record. The checksum only guards against a bug.
-    let identity = |row: &Stored| (modified(row), row.record_len(), row.append_checksum(0));
+    let identity = |row: &StoredRecord| (modified(row), row.record_len(), row.append_checksum(0));
     let current = current.filter(|current| identity(current) == identity(row));
-    current.or_else(|| copies.then(|| in_memory(row.clone().open())))
+    current.or_else(|| copies.then(|| in_memory(row.clone().into_encoded())))
 }
 
 fn lock<T>(lock: &RwLock<T>) -> RwLockWriteGuard<'_, T> {

@@ -1,9 +1,9 @@
 //! Dictionaries, trained on the values that are packed.
 
-use super::compression::{Compressor, Dictionary};
+use super::codec::{Dictionary, ZstdEncoder};
 
 /// From one dictionary to the next, so many times more is packed: the data may change, but training is dear.
-const GROWTH: usize = 8;
+const INTERVAL_GROWTH: usize = 8;
 /// Values that a dictionary is made from; more of them make it hardly better.
 const SAMPLES_MAX: usize = 256;
 /// What counts of each.
@@ -32,30 +32,31 @@ impl Trainer {
         }
     }
 
-    pub(super) fn see(&mut self, value: &[u8]) {
+    pub(super) fn observe(&mut self, value: &[u8]) {
         self.seen_bytes += value.len();
-        self.samples.see(value);
+        self.samples.observe(value);
     }
 
     /// A new dictionary if one is due; with `gain_wanted`, only if it makes values shorter than the present one does.
     pub(super) fn train(
         &mut self,
-        present: Option<&Dictionary>,
-        gain_wanted: bool,
+        current: Option<&Dictionary>,
+        require_savings: bool,
     ) -> Option<Dictionary> {
         if self.seen_bytes < self.due_bytes {
             return None;
         }
-        let next = Self::new(self.due_bytes.saturating_mul(GROWTH));
+        let next = Self::new(self.due_bytes.saturating_mul(INTERVAL_GROWTH));
         let samples = std::mem::replace(self, next).samples.kept;
-        let trained = Dictionary::new(&common(&samples))?;
+        let trained = Dictionary::new(&build_dictionary(&samples))?;
         let len = |dictionary: Option<&Dictionary>| {
-            let mut compressor = Compressor::default();
-            let some = samples.iter().step_by(8);
-            some.map(|value| compressor.base(value, dictionary).compressed_len())
+            let mut compressor = ZstdEncoder::default();
+            let subset = samples.iter().step_by(8);
+            subset
+                .map(|value| compressor.compress_base(value, dictionary).compressed_len())
                 .sum::<usize>()
         };
-        (!gain_wanted || len(Some(&trained)) < len(present) / 16 * 15).then_some(trained)
+        (!require_savings || len(Some(&trained)) < len(current) / 16 * 15).then_some(trained)
     }
 }
 
@@ -65,19 +66,19 @@ struct Samples {
     kept: Vec<Vec<u8>>,
     seen: usize,
     /// One of 2^n is kept.
-    rarity: u32,
+    stride_log2: u32,
 }
 
 impl Samples {
-    fn see(&mut self, value: &[u8]) {
-        if self.seen.is_multiple_of(1 << self.rarity) {
+    fn observe(&mut self, value: &[u8]) {
+        if self.seen.is_multiple_of(1 << self.stride_log2) {
             if self.kept.len() == SAMPLES_MAX {
                 let mut number = 0;
                 self.kept.retain(|_| {
                     number += 1;
                     number % 2 == 1
                 });
-                self.rarity += 1;
+                self.stride_log2 += 1;
             }
             self.kept
                 .push(value[..value.len().min(SAMPLE_BYTES_MAX)].to_vec());
@@ -87,7 +88,7 @@ impl Samples {
 }
 
 /// What values have in common.
-fn common(samples: &[Vec<u8>]) -> Vec<u8> {
+fn build_dictionary(samples: &[Vec<u8>]) -> Vec<u8> {
     let lengths: Vec<usize> = samples.iter().map(Vec::len).collect();
     let mut joined = samples.concat();
     if joined.len() >= TRAINING_BYTES_MIN {

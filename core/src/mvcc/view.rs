@@ -6,14 +6,14 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::{request_op, response_op};
 use quorate_proto::mvccpb::KeyValue;
 
-use super::arena::held::Held;
-use super::hurry::Hurry;
+use super::arena::batch::RowBatch;
+use super::compressor::{Compressor, VALUE_BYTES_MIN};
 use super::listing::Listing;
-use super::loans::Loans;
-use super::packed::Stored;
-use super::packer::{Packer, VALUE_BYTES_MIN};
-use super::range::{self, Count};
+use super::offload::OffloadHandle;
+use super::priority_boost::PriorityBoost;
+use super::range::{self, TotalCount};
 use super::state::{KeyRange, Shared, State};
+use super::stored_record::StoredRecord;
 use super::{HashKv, Row, compare, hash};
 use crate::error::RequestError;
 use crate::types::Revision;
@@ -44,7 +44,7 @@ impl View {
             let state = self.shared.read();
             state.find(key, state.revision)
         };
-        found.map(Stored::decode)
+        found.map(StoredRecord::decode)
     }
 
     /// The key as it was right before a revision, as a watch with `prev_kv` shows it; `None` if it did not exist
@@ -57,23 +57,24 @@ impl View {
             }
             state.find(key, revision.0 - 1)
         };
-        found.map(Stored::decode)
+        found.map(StoredRecord::decode)
     }
 
     /// Answers a range with all of etcd's options; the header holds the revision only.
     pub fn range(&self, request: &pb::RangeRequest) -> Result<pb::RangeResponse, RequestError> {
-        range::range(&self.shared, None, request, Count::Wanted)
+        range::range(&self.shared, None, request, TotalCount::Exact)
     }
 
     /// The same answer, its values still to be opened.
     pub fn list(&self, request: &pb::RangeRequest) -> Result<Listing, RequestError> {
-        range::list(&self.shared, None, request, Count::Wanted).map(Listing::measured)
+        range::list(&self.shared, None, request, TotalCount::Exact).map(Listing::with_encoded_len)
     }
 
     /// The same for a range that is read in pieces: `count` is not to be relied on, since counting what a past
     /// revision shows takes longer than reading a piece of it.
     pub fn list_uncounted(&self, request: &pb::RangeRequest) -> Result<Listing, RequestError> {
-        range::list(&self.shared, None, request, Count::Unwanted).map(Listing::measured)
+        range::list(&self.shared, None, request, TotalCount::Optional)
+            .map(Listing::with_encoded_len)
     }
 
     /// Answers a read-only transaction, which holds nothing but ranges; the header holds the revision only.
@@ -95,7 +96,7 @@ impl View {
                 &self.shared,
                 Some(revision),
                 range_of(operation),
-                Count::Wanted,
+                TotalCount::Exact,
             )?;
             responses.push(pb::ResponseOp {
                 response: Some(response_op::Response::ResponseRange(response)),
@@ -117,13 +118,13 @@ impl View {
     /// key was left.
     pub fn compaction_hashes(&self) -> Vec<HashKv> {
         let state = self.shared.read();
-        let telling = state.hashes.iter().filter(|kept| kept.is_telling);
-        telling.map(|kept| kept.hash).collect()
+        let comparable = state.hashes.iter().filter(|kept| kept.is_comparable);
+        comparable.map(|kept| kept.hash).collect()
     }
 
     /// Whether a hash at a revision can be compared with that of another member. Not where the revision shows no key: it
     /// then depends on whether its member has compacted, in etcd too; nor where that is not known any more.
-    pub fn is_telling_at(&self, revision: Revision) -> bool {
+    pub fn is_hash_comparable_at(&self, revision: Revision) -> bool {
         let mut any = false;
         let mut resume = None;
         loop {
@@ -145,7 +146,7 @@ impl View {
     /// Up to `limit` rows of the history in revision order, from (main, sub) on. A reader that must not miss a row
     /// looks at [`Self::compact_revision`] afterwards: rows below it may be gone.
     pub fn history(&self, from: (i64, i64), limit: usize) -> Vec<Row> {
-        open_all(self.stored_history(from, limit))
+        decode_rows(self.stored_history(from, limit))
     }
 
     /// The first revision, from the compact revision on, with a key that the index lacks. A sound store has none. For
@@ -158,8 +159,8 @@ impl View {
             (state.revision + 1, 0),
             usize::MAX,
         );
-        let is_lost = |row: &&StoredRow| state.index.find(&state.arena, row.key()).is_err();
-        rows.iter().find(is_lost).map(|row| Revision(row.main))
+        let is_unindexed = |row: &&StoredRow| state.index.find(&state.arena, row.key()).is_err();
+        rows.iter().find(is_unindexed).map(|row| Revision(row.main))
     }
 
     /// The rows of [`Self::history`], still to be opened.
@@ -170,23 +171,23 @@ impl View {
     }
 
     /// Whether values may have to be opened, which takes some microseconds each.
-    pub fn has_packed(&self) -> bool {
-        self.shared.read().arena.has_packed
+    pub fn has_out_of_line_values(&self) -> bool {
+        self.shared.read().arena.has_out_of_line_values
     }
 
     /// Has threads hurry while they keep the mutator from its lock. What was set first stays.
-    pub fn set_hurry(&self, hurry: Hurry) {
-        let _ = self.shared.hurry.set(hurry);
+    pub fn set_priority_boost(&self, boost: PriorityBoost) {
+        let _ = self.shared.priority_boost.set(boost);
     }
 
     /// What packs the rows of this store.
-    pub fn packer(&self) -> Packer {
-        Packer::new(Arc::clone(&self.shared))
+    pub fn compressor(&self) -> Compressor {
+        Compressor::new(Arc::clone(&self.shared))
     }
 
     /// Its values that files could lend.
-    pub(crate) fn loans(&self) -> Loans {
-        Loans {
+    pub(crate) fn offload_handle(&self) -> OffloadHandle {
+        OffloadHandle {
             shared: Arc::clone(&self.shared),
             value_bytes_min: VALUE_BYTES_MIN,
         }
@@ -194,8 +195,15 @@ impl View {
 
     /// For simulations: flips a bit of one value that is borrowed from the image or the log, whichever has a file at this
     /// path. Whether there was one; who reads it panics.
-    pub fn rot_borrowed(&self, path: &str, draw_below: impl FnMut(usize) -> usize) -> bool {
-        self.shared.write().arena.rot_borrowed(path, draw_below)
+    pub fn corrupt_file_backed_value(
+        &self,
+        path: &str,
+        random_below: impl FnMut(usize) -> usize,
+    ) -> bool {
+        self.shared
+            .write()
+            .arena
+            .corrupt_file_backed_value(path, random_below)
     }
 
     /// Holds off the removal of compacted rows, for a scan of the whole history as it is now.
@@ -255,13 +263,13 @@ impl Pin {
     /// Up to `limit` rows in revision order, from (main, sub) to the pinned revision; `None` if the whole store was
     /// replaced meanwhile.
     pub fn history(&self, from: (i64, i64), limit: usize) -> Option<Vec<Row>> {
-        self.stored_history(from, limit).map(open_all)
+        self.stored_history(from, limit).map(decode_rows)
     }
 
     /// The same rows, still to be opened.
     pub(crate) fn stored_history(&self, from: (i64, i64), limit: usize) -> Option<Vec<StoredRow>> {
-        let held = self.hold(from, limit)?;
-        let rows = held.rows().map(|row| StoredRow {
+        let batch = self.read_batch(from, limit)?;
+        let rows = batch.rows().map(|row| StoredRow {
             main: row.main,
             sub: row.sub,
             tombstone: row.location.is_tombstone(),
@@ -271,23 +279,23 @@ impl Pin {
     }
 
     /// Up to `limit` rows in revision order, also those above the pinned revision.
-    pub(super) fn hold(&self, from: (i64, i64), limit: usize) -> Option<Held> {
+    pub(super) fn read_batch(&self, from: (i64, i64), limit: usize) -> Option<RowBatch> {
         let state = self.view.shared.read();
-        if !self.is_valid(&state) {
+        if !self.matches_epoch(&state) {
             return None;
         }
-        let place = state.history.seek(&state.arena, from);
-        let rows = state.history.iter(place).take(limit).collect();
-        Some(state.arena.hold(rows))
+        let position = state.history.seek(&state.arena, from);
+        let rows = state.history.iter(position).take(limit).collect();
+        Some(state.arena.read_batch(rows))
     }
 
     /// Whether the store is still the one that was pinned: if it was replaced, nothing is held off.
     pub fn holds(&self) -> bool {
-        self.is_valid(&self.view.shared.read())
+        self.matches_epoch(&self.view.shared.read())
     }
 
     /// Whether the store is still the one that was pinned.
-    pub(super) fn is_valid(&self, state: &State) -> bool {
+    pub(super) fn matches_epoch(&self, state: &State) -> bool {
         state.epoch == self.epoch
     }
 }
@@ -304,7 +312,7 @@ pub(crate) struct StoredRow {
     pub(crate) main: i64,
     pub(crate) sub: i64,
     pub(crate) tombstone: bool,
-    record: Stored,
+    record: StoredRecord,
 }
 
 impl StoredRow {
@@ -319,17 +327,17 @@ impl From<StoredRow> for Row {
             main: row.main,
             sub: row.sub,
             tombstone: row.tombstone,
-            key_value: row.record.open(),
+            key_value: row.record.into_encoded(),
         }
     }
 }
 
-fn open_all(rows: Vec<StoredRow>) -> Vec<Row> {
+fn decode_rows(rows: Vec<StoredRow>) -> Vec<Row> {
     rows.into_iter().map(Row::from).collect()
 }
 
 fn rows(state: &State, from: (i64, i64), to: (i64, i64), limit: usize) -> Vec<StoredRow> {
-    let place = state.history.seek(&state.arena, from);
+    let position = state.history.seek(&state.arena, from);
     let row_of = |location| {
         let (main, sub) = state.arena.revision(location);
         StoredRow {
@@ -341,7 +349,7 @@ fn rows(state: &State, from: (i64, i64), to: (i64, i64), limit: usize) -> Vec<St
     };
     state
         .history
-        .iter(place)
+        .iter(position)
         .take(limit)
         .map(row_of)
         .take_while(|row| (row.main, row.sub) < to)

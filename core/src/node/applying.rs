@@ -5,12 +5,12 @@ use quorate_proto::{decode, raftpb};
 use raft::eraftpb;
 
 use super::{Node, measure};
-use crate::apply::kv::Answer;
-use crate::apply::{Applied, ApplyError, entry};
+use crate::apply::kv::ResponseMode;
+use crate::apply::{ApplyError, ApplyResult, entry};
 use crate::boundary::{Output, Response};
 use crate::consensus;
 use crate::error::RequestError;
-use crate::mvcc::{PREFETCHED_KEYS, Source};
+use crate::mvcc::{BackingFile, PREFETCHED_KEYS};
 use crate::types::{Index, MemberId, Term, Ticket};
 
 impl Node {
@@ -18,11 +18,11 @@ impl Node {
         let Some(last) = entries.last().map(|entry| Index(entry.index)) else {
             return;
         };
-        self.measured.begin_batch(last > self.recovered_last);
+        self.metrics.begin_batch(last > self.recovered_last);
         // What was in the log at the start lies in its mapped files.
         let is_replayed = self.state.index < self.recovered_last;
-        let source = is_replayed.then(|| Source::new("member/wal", None));
-        self.state.store.borrow_from(source);
+        let source = is_replayed.then(|| BackingFile::new("member/wal", None));
+        self.state.store.set_backing_file(source);
         for (number, entry) in entries.iter().enumerate() {
             if number.is_multiple_of(PREFETCHED_KEYS) && !is_replayed {
                 self.prefetch_keys(&entries[number..]);
@@ -83,9 +83,9 @@ impl Node {
         }
     }
 
-    fn prefetch_keys(&self, coming: &[eraftpb::Entry]) {
-        if coming.len() > 1 {
-            let key = |number| entry::first_key(&coming.get::<usize>(number)?.data);
+    fn prefetch_keys(&self, upcoming: &[eraftpb::Entry]) {
+        if upcoming.len() > 1 {
+            let key = |number| entry::first_key(&upcoming.get::<usize>(number)?.data);
             self.state.store.prefetch(&std::array::from_fn(key));
         }
     }
@@ -101,16 +101,16 @@ impl Node {
             eraftpb::EntryType::EntryNormal => {
                 let applied =
                     entry::with_request(&entry.data, |request| self.apply_request(request));
-                let applied =
-                    applied.map_err(|error| entry::stuck(index, entry::not_a_request(&error)))?;
+                let applied = applied
+                    .map_err(|error| entry::apply_error(index, entry::not_a_request(&error)))?;
                 applied.unwrap_or_else(|| {
                     self.apply_v2(&entry.data);
                     Ok(())
                 })
             }
             eraftpb::EntryType::EntryConfChange => {
-                let change: raftpb::ConfChange =
-                    decode(consensus::change_in(entry)).map_err(|error| {
+                let change: raftpb::ConfChange = decode(consensus::conf_change_payload(entry))
+                    .map_err(|error| {
                         fail(format!("the entry is not a valid conf change: {error}"))
                     })?;
                 self.apply_conf_change(change).map_err(fail)
@@ -125,9 +125,9 @@ impl Node {
     /// applied now. Later ones stand where raft-rs refused a change of the members, and mean nothing: to begin the
     /// leases' time once more would take back what was promised to end.
     fn on_empty_entry(&mut self, term: Term) {
-        let leads = self.consensus.is_leader() && self.consensus.term() == term;
-        if leads && self.leadership.promoted != Some(term) {
-            self.leadership.promoted = Some(term);
+        let is_leader = self.consensus.is_leader() && self.consensus.term() == term;
+        if is_leader && self.leadership.lessor_promoted_term != Some(term) {
+            self.leadership.lessor_promoted_term = Some(term);
             let extend = self.config.tick * self.config.election_ticks;
             self.state.lessor.promote(self.now, extend);
         }
@@ -141,19 +141,21 @@ impl Node {
                 .map_or(request.id, |header| header.id),
         );
         let had_no_space = self.state.has_alarm(pb::AlarmType::Nospace);
-        let answer = if self.proposals.is_open(ticket) {
-            Answer::Wanted
+        let response_mode = if self.proposals.is_open(ticket) {
+            ResponseMode::Wanted
         } else {
-            Answer::Unwanted
+            ResponseMode::Unwanted
         };
         if let Some(set) = &request.cluster_version_set {
             self.on_cluster_version(&set.ver)?;
         }
-        let began = self.measured.began();
+        let started_at = self.metrics.start_time();
         let quota_bytes = self.config.quota_bytes;
-        let applied = self.state.apply(self.now, quota_bytes, request, answer)?;
-        self.measured
-            .applied(began, measure::operation(request), &applied);
+        let applied = self
+            .state
+            .apply(self.now, quota_bytes, request, response_mode)?;
+        self.metrics
+            .applied(started_at, measure::operation(request), &applied);
         if applied == Err(RequestError::NoSpace) && !had_no_space {
             self.upkeep.wants_no_space_alarm = true;
         }
@@ -173,7 +175,7 @@ impl Node {
         let physical = request
             .compaction
             .is_some_and(|compaction| compaction.physical);
-        self.answer_proposal(ticket, applied, physical);
+        self.reply_to_proposal(ticket, applied, physical);
         Ok(())
     }
 
@@ -185,7 +187,7 @@ impl Node {
         }
     }
 
-    fn answer_proposal(&mut self, ticket: Ticket, applied: Applied, physical: bool) {
+    fn reply_to_proposal(&mut self, ticket: Ticket, applied: ApplyResult, physical: bool) {
         if !self.proposals.close(ticket) {
             return;
         }
@@ -199,7 +201,7 @@ impl Node {
     }
 
     /// Answers the physical compactions that wait.
-    pub(super) fn answer_compactions(&mut self) {
+    pub(super) fn reply_to_compactions(&mut self) {
         for (ticket, response) in std::mem::take(&mut self.compactions) {
             self.reply(ticket, Ok(response));
         }
@@ -207,13 +209,13 @@ impl Node {
 
     fn apply_conf_change(&mut self, mut change: raftpb::ConfChange) -> Result<(), String> {
         let ticket = Ticket(change.id.unwrap_or_default());
-        let removes_me = change.kind() == Ok(raftpb::ConfChangeType::ConfChangeRemoveNode)
+        let removes_self = change.kind() == Ok(raftpb::ConfChangeType::ConfChangeRemoveNode)
             && change.node_id == self.config.member.0;
-        let fits = self
+        let result = self
             .state
             .membership
             .apply(&change, self.config.learners_max);
-        if fits.is_err() {
+        if result.is_err() {
             // Raft must know that the change is over; a change of member 0 changes nothing.
             change = raftpb::ConfChange::new(
                 0,
@@ -235,13 +237,13 @@ impl Node {
         self.active_since
             .retain(|member, _| self.state.membership.member(*member).is_some());
         if self.proposals.close(ticket) {
-            let members = fits
+            let members = result
                 .clone()
                 .map(|()| Response::Members(self.members.to_vec()));
             self.reply(ticket, members);
         }
-        if removes_me && fits.is_ok() {
-            self.say_farewell();
+        if removes_self && result.is_ok() {
+            self.schedule_exit();
         }
         Ok(())
     }

@@ -59,7 +59,7 @@ impl Node {
             .member(me)
             .is_some_and(|member| !member.is_learner);
         assert!(
-            !self.consensus.is_leader() || is_member || self.leaving.is_some() || self.stopped,
+            !self.consensus.is_leader() || is_member || self.exit_at.is_some() || self.stopped,
             "voters_are_the_members"
         );
     }
@@ -72,7 +72,7 @@ impl Node {
             "only_a_leader_ends_leases"
         );
         assert!(
-            !is_promoted || self.leadership.promoted.is_some(),
+            !is_promoted || self.leadership.lessor_promoted_term.is_some(),
             "leases_begin_anew_once_a_term"
         );
     }

@@ -35,11 +35,11 @@ pub(super) struct Checkpoints {
     /// The one being written.
     pub(super) in_flight: Option<SnapshotRecord>,
     /// Where the cluster's version went down; a checkpoint from there on is wanted.
-    pub(super) lowered: Option<Index>,
+    pub(super) downgrade_index: Option<Index>,
     /// Requests for one.
     pub(super) waiting: Vec<Ticket>,
     /// Requests for what one would hold.
-    pub(super) images: Vec<Ticket>,
+    pub(super) backup_requests: Vec<Ticket>,
     /// If the last attempt failed: when, and how long to wait before the next one.
     backoff: Option<(Time, Duration)>,
 }
@@ -49,14 +49,14 @@ impl Checkpoints {
     pub(super) fn new(state: &State) -> Self {
         Self {
             last: state.index,
-            record: (state.index > Index(0)).then(|| record_of(state)),
+            record: (state.index > Index(0)).then(|| snapshot_record(state)),
             bytes_since: 0,
             data_bytes: state.store.size_bytes(),
             stale_since: None,
             in_flight: None,
-            lowered: None,
+            downgrade_index: None,
             waiting: Vec::new(),
-            images: Vec::new(),
+            backup_requests: Vec::new(),
             backoff: None,
         }
     }
@@ -76,7 +76,7 @@ impl Checkpoints {
 }
 
 /// What the log says of a checkpoint of this state.
-pub(super) fn record_of(state: &State) -> SnapshotRecord {
+pub(super) fn snapshot_record(state: &State) -> SnapshotRecord {
     SnapshotRecord {
         index: state.index,
         term: state.term,
@@ -117,12 +117,13 @@ impl Node {
             .checkpoints
             .data_bytes
             .max(self.config.checkpoint_bytes_min);
-        let is_lowered = self
+        let is_downgraded = self
             .checkpoints
-            .lowered
+            .downgrade_index
             .is_some_and(|index| index > self.checkpoints.last);
-        let is_wanted =
-            !self.checkpoints.waiting.is_empty() || self.consensus.wants_checkpoint() || is_lowered;
+        let is_wanted = !self.checkpoints.waiting.is_empty()
+            || self.consensus.wants_checkpoint()
+            || is_downgraded;
         let stale_since = *self.checkpoints.stale_since.get_or_insert(self.now);
         let size_estimate = self
             .checkpoints
@@ -135,22 +136,22 @@ impl Node {
         self.checkpoints.stale_since = None;
         self.checkpoints.bytes_since = 0;
         self.checkpoints.data_bytes = self.state.store.size_bytes();
-        self.checkpoints.in_flight = Some(record_of(&self.state));
+        self.checkpoints.in_flight = Some(snapshot_record(&self.state));
         self.consensus.offer_checkpoint(None);
         self.out
             .push(Output::Checkpoint(Box::new(self.state.checkpoint())));
     }
 
     /// An image shows a compaction as done or not begun: one by half would leave rows that belong to neither.
-    pub(super) fn give_images(&mut self) {
-        if self.checkpoints.images.is_empty()
+    pub(super) fn serve_backup_requests(&mut self) {
+        if self.checkpoints.backup_requests.is_empty()
             || self.state.store.is_compacting()
             || self.consensus.is_restoring()
         {
             return;
         }
         let job = SharedJob::new(self.state.checkpoint());
-        for ticket in std::mem::take(&mut self.checkpoints.images) {
+        for ticket in std::mem::take(&mut self.checkpoints.backup_requests) {
             self.reply(ticket, Ok(Response::Image(job.clone())));
         }
     }
@@ -177,7 +178,7 @@ impl Node {
         }
         self.consensus
             .offer_checkpoint(self.checkpoints.record.as_ref());
-        let answer = if done {
+        let result = if done {
             Ok(Response::Checkpointed(index))
         } else {
             Err(RequestError::Other(
@@ -185,7 +186,7 @@ impl Node {
             ))
         };
         for ticket in std::mem::take(&mut self.checkpoints.waiting) {
-            self.reply(ticket, answer.clone());
+            self.reply(ticket, result.clone());
         }
     }
 }

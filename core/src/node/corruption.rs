@@ -15,135 +15,145 @@ use std::time::Duration;
 use quorate_proto::etcdserverpb as pb;
 
 use super::Node;
-use super::waiting::Awaited;
-use crate::boundary::{Gathered, Output};
+use super::waiting::ReadPurpose;
+use crate::boundary::{GatheredHashes, Output};
 use crate::corruption::{
-    Agreement, Finding, FirstLook, PeerHash, compare_compaction, compare_with_leader,
+    CompactionAgreement, Finding, InitialHash, PeerHash, compare_compaction, compare_with_leader,
 };
 use crate::mvcc::HashKv;
 use crate::types::{MemberId, Revision, Ticket, Time};
 
 /// The comparisons of this member.
 #[derive(Debug)]
-pub(super) struct Comparisons {
-    everything_due: Time,
-    compactions_due: Time,
+pub(super) struct CorruptionChecks {
+    full_check_due: Time,
+    compaction_check_due: Time,
     /// Names what is gathered; an answer to an earlier question means nothing.
-    asked: u64,
+    request_number: u64,
     stage: Stage,
     /// Compactions up to here are equal on all members.
-    settled: Revision,
+    verified_revision: Revision,
 }
 
 #[derive(Debug)]
 enum Stage {
     Idle,
     /// Everything: own hash and the others'.
-    First,
+    FirstHash,
     /// Everything: the read that makes this member's revision the newest.
-    Reading(FirstLook, Vec<PeerHash>),
+    ReadIndex(InitialHash, Vec<PeerHash>),
     /// Everything: own hash again.
-    Second(FirstLook, Vec<PeerHash>),
+    SecondHash(InitialHash, Vec<PeerHash>),
     /// Compactions: the last of the list is asked for, the others are older.
     Compactions(Vec<HashKv>),
 }
 
-impl Comparisons {
-    pub(super) fn new(now: Time, everything: Duration, compactions: Option<Duration>) -> Self {
+impl CorruptionChecks {
+    pub(super) fn new(
+        now: Time,
+        full_interval: Duration,
+        compaction_interval: Option<Duration>,
+    ) -> Self {
         Self {
-            everything_due: match everything {
+            full_check_due: match full_interval {
                 Duration::ZERO => Time::NEVER,
                 interval => now.after(interval),
             },
-            compactions_due: compactions.map_or(Time::NEVER, |interval| now.after(interval)),
-            asked: 0,
+            compaction_check_due: compaction_interval
+                .map_or(Time::NEVER, |interval| now.after(interval)),
+            request_number: 0,
             stage: Stage::Idle,
-            settled: Revision(0),
+            verified_revision: Revision(0),
         }
     }
 }
 
 impl Node {
     /// Begins a comparison whose time has come.
-    pub(super) fn compare_when_due(&mut self) {
-        let comparisons = &mut self.comparisons;
-        let is_idle = matches!(comparisons.stage, Stage::Idle);
-        if comparisons.everything_due <= self.now && is_idle {
-            comparisons.everything_due = self.now.after(self.config.corrupt_check_interval);
+    pub(super) fn check_corruption_when_due(&mut self) {
+        let checks = &mut self.corruption_checks;
+        let is_idle = matches!(checks.stage, Stage::Idle);
+        if checks.full_check_due <= self.now && is_idle {
+            checks.full_check_due = self.now.after(self.config.corrupt_check_interval);
             if self.consensus.is_leader() {
-                self.comparisons.stage = Stage::First;
-                self.gather(None, self.others());
+                self.corruption_checks.stage = Stage::FirstHash;
+                self.request_hashes(None, self.others());
             }
             return;
         }
-        if comparisons.compactions_due <= self.now && is_idle {
+        if checks.compaction_check_due <= self.now && is_idle {
             let interval = self.config.compact_hash_check_interval;
-            comparisons.compactions_due = self.now.after(interval.expect("it was due"));
+            checks.compaction_check_due = self.now.after(interval.expect("it was due"));
             if self.consensus.is_leader() {
-                let settled = comparisons.settled;
+                let verified_revision = checks.verified_revision;
                 let mut hashes = self.state.store.view().compaction_hashes();
-                hashes.retain(|hash| hash.hash_revision > settled);
+                hashes.retain(|hash| hash.hash_revision > verified_revision);
                 hashes.sort_unstable_by_key(|hash| hash.hash_revision);
-                self.ask_for_compaction(hashes);
+                self.request_compaction_hashes(hashes);
             }
         }
     }
 
     /// The shell has gathered what it was asked for.
-    pub(super) fn on_gathered(&mut self, gathered: Gathered) {
-        if gathered.number != self.comparisons.asked {
+    pub(super) fn on_hashes_gathered(&mut self, gathered: GatheredHashes) {
+        if gathered.number != self.corruption_checks.request_number {
             return;
         }
-        let stage = std::mem::replace(&mut self.comparisons.stage, Stage::Idle);
+        let stage = std::mem::replace(&mut self.corruption_checks.stage, Stage::Idle);
         match (stage, gathered.own) {
-            (Stage::First, Some(Ok(own))) => {
+            (Stage::FirstHash, Some(Ok(own))) => {
                 let ticket = Ticket(self.ids.take());
-                self.reads.arrive(self.now, ticket, Awaited::Comparison);
-                let first = FirstLook {
+                self.reads
+                    .enqueue(self.now, ticket, ReadPurpose::CorruptionCheck);
+                let first = InitialHash {
                     hash: own.hash,
                     // Where no key is left the hashes of equal members may differ.
-                    is_telling: self.view().is_telling_at(own.hash.hash_revision),
+                    is_telling: self.view().is_hash_comparable_at(own.hash.hash_revision),
                 };
-                self.comparisons.stage = Stage::Reading(first, gathered.peers);
+                self.corruption_checks.stage = Stage::ReadIndex(first, gathered.peers);
             }
-            (Stage::Second(first, peers), Some(Ok(second))) => {
+            (Stage::SecondHash(first, peers), Some(Ok(second))) => {
                 let leader = self.config.member;
                 let findings = compare_with_leader(leader, first, second, &peers);
-                let damage = findings.iter().find(|finding| finding.kind.is_damage());
-                if let Some(member) = damage.map(|finding| finding.member) {
+                let corruption = findings.iter().find(|finding| finding.kind.is_corruption());
+                if let Some(member) = corruption.map(|finding| finding.member) {
                     self.raise_corrupt(member);
                 }
                 self.report(findings);
             }
-            (Stage::Compactions(hashes), _) => self.judge_compaction(hashes, &gathered.peers),
+            (Stage::Compactions(hashes), _) => {
+                self.check_compaction_hashes(hashes, &gathered.peers)
+            }
             // The store could not be hashed: the next time will show.
             _ => {}
         }
     }
 
     /// The read of a comparison may go on. There is one at a time, and nothing else ends its stage.
-    pub(super) fn confirm_comparison(&mut self) {
-        let stage = std::mem::replace(&mut self.comparisons.stage, Stage::Idle);
-        if let Stage::Reading(first, peers) = stage {
-            self.comparisons.stage = Stage::Second(first, peers);
-            self.gather(None, Vec::new());
+    pub(super) fn on_corruption_read_confirmed(&mut self) {
+        let stage = std::mem::replace(&mut self.corruption_checks.stage, Stage::Idle);
+        if let Stage::ReadIndex(first, peers) = stage {
+            self.corruption_checks.stage = Stage::SecondHash(first, peers);
+            self.request_hashes(None, Vec::new());
         }
     }
 
     /// The read of a comparison waited for too long.
-    pub(super) fn give_up_comparison(&mut self) {
-        self.comparisons.stage = Stage::Idle;
+    pub(super) fn abort_corruption_check(&mut self) {
+        self.corruption_checks.stage = Stage::Idle;
     }
 
-    fn judge_compaction(&mut self, mut hashes: Vec<HashKv>, peers: &[PeerHash]) {
+    fn check_compaction_hashes(&mut self, mut hashes: Vec<HashKv>, peers: &[PeerHash]) {
         let own = hashes.pop().expect("one was asked for");
         match compare_compaction(self.config.member, own, peers) {
-            Agreement::All if !peers.is_empty() => {
-                let settled = &mut self.comparisons.settled;
-                *settled = own.hash_revision.max(*settled);
+            CompactionAgreement::All if !peers.is_empty() => {
+                let verified_revision = &mut self.corruption_checks.verified_revision;
+                *verified_revision = own.hash_revision.max(*verified_revision);
             }
-            Agreement::All | Agreement::Incomplete => self.ask_for_compaction(hashes),
-            Agreement::Broken(findings) => {
+            CompactionAgreement::All | CompactionAgreement::Incomplete => {
+                self.request_compaction_hashes(hashes)
+            }
+            CompactionAgreement::Broken(findings) => {
                 for finding in &findings {
                     self.raise_corrupt(finding.member);
                 }
@@ -153,22 +163,22 @@ impl Node {
     }
 
     /// Asks the others for the newest of these.
-    fn ask_for_compaction(&mut self, hashes: Vec<HashKv>) {
+    fn request_compaction_hashes(&mut self, hashes: Vec<HashKv>) {
         let others = self.others();
         match hashes.last() {
             Some(newest) if !others.is_empty() => {
                 let revision = newest.hash_revision;
-                self.comparisons.stage = Stage::Compactions(hashes);
-                self.gather(Some(revision), others);
+                self.corruption_checks.stage = Stage::Compactions(hashes);
+                self.request_hashes(Some(revision), others);
             }
-            _ => self.comparisons.stage = Stage::Idle,
+            _ => self.corruption_checks.stage = Stage::Idle,
         }
     }
 
-    fn gather(&mut self, revision: Option<Revision>, peers: Vec<MemberId>) {
-        self.comparisons.asked += 1;
+    fn request_hashes(&mut self, revision: Option<Revision>, peers: Vec<MemberId>) {
+        self.corruption_checks.request_number += 1;
         self.out.push(Output::GatherHashes {
-            number: self.comparisons.asked,
+            number: self.corruption_checks.request_number,
             revision,
             peers,
         });
@@ -193,7 +203,7 @@ impl Node {
             member_id: member.0,
             alarm: pb::AlarmType::Corrupt as i32,
         };
-        self.propose_own(pb::InternalRaftRequest {
+        self.propose_internal(pb::InternalRaftRequest {
             alarm: Some(alarm),
             ..Default::default()
         });

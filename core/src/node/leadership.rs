@@ -11,33 +11,33 @@ use crate::types::{MemberId, Term, Ticket, Time};
 pub(super) struct Leadership {
     pub(super) leader: Option<MemberId>,
     /// When the present leader was first seen.
-    pub(super) elected: Time,
+    pub(super) elected_at: Time,
     pub(super) changes: u64,
     /// The term in which this member, leading, has begun to let leases end.
-    pub(super) promoted: Option<Term>,
-    pub(super) candidacy: Candidacy,
+    pub(super) lessor_promoted_term: Option<Term>,
+    pub(super) restart_campaign: RestartCampaign,
     /// Hand-overs under way: (ticket, successor, until when).
     pub(super) transfers: Vec<(Ticket, MemberId, Time)>,
 }
 
 /// Whether a member that has just begun asks for votes without waiting for its timeout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Candidacy {
+pub(super) enum RestartCampaign {
     /// No, or no more: it has seen a leader.
     None,
     Due,
     /// It has asked; again when a link comes up.
-    Made,
+    Started,
 }
 
 impl Leadership {
     pub(super) fn new(now: Time) -> Self {
         Self {
             leader: None,
-            elected: now,
+            elected_at: now,
             changes: 0,
-            promoted: None,
-            candidacy: Candidacy::None,
+            lessor_promoted_term: None,
+            restart_campaign: RestartCampaign::None,
             transfers: Vec::new(),
         }
     }
@@ -47,55 +47,57 @@ impl Node {
     /// For a member that has just begun: if its last vote was for itself, it most likely led, and asks for votes as soon
     /// as it reaches the others. A cluster that was down as a whole then does not wait for an election timeout. Only with
     /// pre-vote, by which this disturbs no leader.
-    pub fn stand_again(&mut self) {
+    pub fn campaign_on_restart(&mut self) {
         if self.config.pre_vote {
-            self.leadership.candidacy = Candidacy::Due;
+            self.leadership.restart_campaign = RestartCampaign::Due;
         }
     }
 
-    fn stand_when_due(&mut self) {
-        let candidacy = &mut self.leadership.candidacy;
-        if *candidacy == Candidacy::None {
+    fn campaign_when_due(&mut self) {
+        let restart_campaign = &mut self.leadership.restart_campaign;
+        if *restart_campaign == RestartCampaign::None {
             return;
         }
         if self.consensus.leader().is_some() || !self.consensus.has_voted_for_itself() {
-            *candidacy = Candidacy::None;
-        } else if *candidacy == Candidacy::Due && self.state.index >= self.consensus.committed() {
+            *restart_campaign = RestartCampaign::None;
+        } else if *restart_campaign == RestartCampaign::Due
+            && self.state.index >= self.consensus.committed()
+        {
             // The log is replayed, so that it is known who votes.
-            *candidacy = Candidacy::Made;
-            self.consensus.ask_for_pre_votes();
+            *restart_campaign = RestartCampaign::Started;
+            self.consensus.start_pre_vote();
         }
     }
 
     /// Notes a new leader, ends what only a leader does, and answers hand-overs.
-    pub(super) fn watch_leadership(&mut self) {
-        self.stand_when_due();
+    pub(super) fn update_leadership(&mut self) {
+        self.campaign_when_due();
         let leader = self.consensus.leader();
         if leader != self.leadership.leader {
             self.leadership.leader = leader;
             if leader.is_some() {
                 self.leadership.changes += 1;
-                self.leadership.elected = self.now;
+                self.leadership.elected_at = self.now;
                 self.upkeep.version_due = self.now;
             }
         }
         if !self.consensus.is_leader() && self.state.lessor.is_leader() {
-            self.proposals.forget_own();
+            self.proposals.drop_internal();
             if museum::strikes(Bug::RevocationPassedOn) {
-                self.end_leases();
+                self.expire_leases();
             }
             self.state.lessor.demote();
-            self.leadership.promoted = None;
+            self.leadership.lessor_promoted_term = None;
         }
         let transfers = std::mem::take(&mut self.leadership.transfers);
-        for (ticket, target, until) in transfers {
+        for (ticket, target, deadline) in transfers {
             if leader == Some(target) {
                 self.reply(ticket, Ok(Response::LeaderTransferred(target)));
-            } else if until <= self.now {
+            } else if deadline <= self.now {
                 let text = "etcdserver: request timed out, leader transfer took too long";
                 self.reply(ticket, Err(RequestError::Other(text.into())));
             } else {
-                self.leadership.transfers.push((ticket, target, until));
+                self.leadership.transfers.push((ticket, target, deadline));
             }
         }
     }
@@ -104,15 +106,15 @@ impl Node {
         let me = self.config.member;
         if !self.consensus.is_leader() {
             // A member that only wants to be rid of leadership has what it wants.
-            let nobody_asked = Ok(Response::LeaderTransferred(
+            let already_follower = Ok(Response::LeaderTransferred(
                 self.consensus.leader().unwrap_or(me),
             ));
-            let answer = if target.is_none() {
-                nobody_asked
+            let result = if target.is_none() {
+                already_follower
             } else {
                 Err(RequestError::NotLeader)
             };
-            return self.reply(ticket, answer);
+            return self.reply(ticket, result);
         }
         let Some(target) = target.or_else(|| self.consensus.best_successor()) else {
             return self.reply(ticket, Ok(Response::LeaderTransferred(me)));
@@ -124,9 +126,9 @@ impl Node {
             return self.reply(ticket, Err(RequestError::BadLeaderTransferee));
         }
         self.consensus.transfer_leader(target);
-        let until = self
+        let deadline = self
             .now
             .after(self.config.tick * self.config.election_ticks * 3 / 2);
-        self.leadership.transfers.push((ticket, target, until));
+        self.leadership.transfers.push((ticket, target, deadline));
     }
 }

@@ -52,25 +52,25 @@ pub struct Applied {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Measured {
+pub(super) struct NodeMetrics {
     pub(super) counts: Counts,
     stopwatch: Option<fn() -> Duration>,
     /// The end of the request before, in the same batch: reading the clock costs a tenth of what applying a put does.
-    ended: Option<Duration>,
+    previous_end: Option<Duration>,
     applied: Vec<Applied>,
     /// Whether the stopwatch is left alone in this batch.
     is_untimed: bool,
 }
 
-impl Measured {
+impl NodeMetrics {
     /// A batch of requests begins. Those of an earlier process are not timed: they were then.
     pub(super) fn begin_batch(&mut self, is_timed: bool) {
-        (self.ended, self.is_untimed) = (None, !is_timed);
+        (self.previous_end, self.is_untimed) = (None, !is_timed);
     }
 
     /// When the next request of the batch begins, if durations are measured.
-    pub(super) fn began(&self) -> Option<Duration> {
-        self.ended.or_else(|| self.now())
+    pub(super) fn start_time(&self) -> Option<Duration> {
+        self.previous_end.or_else(|| self.now())
     }
 
     fn now(&self) -> Option<Duration> {
@@ -81,19 +81,19 @@ impl Measured {
     /// Notes a request that was applied.
     pub(super) fn applied(
         &mut self,
-        began: Option<Duration>,
+        started_at: Option<Duration>,
         operation: &'static str,
-        applied: &apply::Applied,
+        applied: &apply::ApplyResult,
     ) {
         match applied {
-            Ok(Response::LeaseGrant(granted)) => self.granted(granted.ttl),
+            Ok(Response::LeaseGrant(granted)) => self.record_lease_grant(granted.ttl),
             Ok(Response::LeaseRevoke(_)) => self.counts.leases_revoked += 1,
             Ok(Response::Compact(_)) => self.counts.compactions += 1,
             _ => {}
         }
-        self.ended = self.now();
-        if let (Some(began), Some(ended)) = (began, self.ended) {
-            let took = ended.saturating_sub(began);
+        self.previous_end = self.now();
+        if let (Some(started_at), Some(ended_at)) = (started_at, self.previous_end) {
+            let took = ended_at.saturating_sub(started_at);
             let succeeded = applied.is_ok();
             self.applied.push(Applied {
                 operation,
@@ -103,7 +103,7 @@ impl Measured {
         }
     }
 
-    fn granted(&mut self, ttl: i64) {
+    fn record_lease_grant(&mut self, ttl: i64) {
         let seconds = u64::try_from(ttl).expect("a granted lease lasts some time");
         let bound = (0..LEASE_TTL_BOUNDS).find(|bound| seconds <= 1 << bound);
         self.counts.leases_granted += 1;
@@ -116,7 +116,7 @@ impl Node {
     /// Lends a clock to measure with; it must never go back. What it measures is to be fetched with
     /// [`Self::take_applied`] after each flush.
     pub fn set_stopwatch(&mut self, stopwatch: fn() -> Duration) {
-        self.measured.stopwatch = Some(stopwatch);
+        self.metrics.stopwatch = Some(stopwatch);
     }
 
     /// What was done so far.
@@ -124,13 +124,13 @@ impl Node {
         Counts {
             store: self.state.store.counts(),
             is_compacting: self.state.store.is_compacting(),
-            ..self.measured.counts
+            ..self.metrics.counts
         }
     }
 
     /// The requests that were applied since the last call.
     pub fn take_applied(&mut self) -> impl Iterator<Item = Applied> + '_ {
-        self.measured.applied.drain(..)
+        self.metrics.applied.drain(..)
     }
 }
 
@@ -161,7 +161,7 @@ pub(super) fn operation(request: &pb::InternalRaftRequest) -> &'static str {
             "DowngradeVersionTest",
         ),
     ];
-    let known = kinds.iter().find(|(is_it, _)| *is_it);
+    let known = kinds.iter().find(|(is_set, _)| *is_set);
     known.map_or_else(|| auth_operation(request), |(_, name)| name)
 }
 
@@ -196,6 +196,6 @@ fn auth_operation(request: &pb::InternalRaftRequest) -> &'static str {
         (request.auth_user_list.is_some(), "AuthUserList"),
         (request.auth_role_list.is_some(), "AuthRoleList"),
     ];
-    let known = kinds.iter().find(|(is_it, _)| *is_it);
+    let known = kinds.iter().find(|(is_set, _)| *is_set);
     known.map_or("unknown", |(_, name)| name)
 }

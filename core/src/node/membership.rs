@@ -9,7 +9,7 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use super::Node;
-use super::leadership::Candidacy;
+use super::leadership::RestartCampaign;
 use crate::boundary::{MembersChange, Output};
 use crate::consensus::Proposal;
 use crate::error::RequestError;
@@ -21,15 +21,15 @@ const HEALTH_INTERVAL: Duration = Duration::from_secs(5);
 /// A learner is ready when it has this much of the leader's log, in hundredths; etcd's value.
 const READY_PERCENT: u64 = 90;
 /// How long a removed member stays, so that the others hear that its removal is committed; etcd's value.
-const FAREWELL: Duration = Duration::from_secs(1);
+const EXIT_DELAY: Duration = Duration::from_secs(1);
 /// Why a member stops that is none any more, in etcd's words. For every other reason it has failed.
 pub const REMOVED: &str = "the member has been permanently removed from the cluster";
 
 impl Node {
     /// Proposes a change, or refuses it.
-    pub(super) fn on_change(&mut self, ticket: Ticket, change: &MembersChange) {
-        if let Err(refusal) = self.check_change(change) {
-            return self.reply(ticket, Err(refusal));
+    pub(super) fn on_membership_change(&mut self, ticket: Ticket, change: &MembersChange) {
+        if let Err(error) = self.check_change(change) {
+            return self.reply(ticket, Err(error));
         }
         let payload = member::conf_change(ticket.0, change).encode_to_vec();
         self.proposals
@@ -37,11 +37,11 @@ impl Node {
     }
 
     /// The links to another member came up or went down.
-    pub(super) fn on_activity(&mut self, member: MemberId, is_active: bool) {
+    pub(super) fn on_peer_activity(&mut self, member: MemberId, is_active: bool) {
         if is_active {
             self.active_since.entry(member).or_insert(self.now);
-            if self.leadership.candidacy == Candidacy::Made {
-                self.leadership.candidacy = Candidacy::Due;
+            if self.leadership.restart_campaign == RestartCampaign::Started {
+                self.leadership.restart_campaign = RestartCampaign::Due;
             }
         } else {
             self.active_since.remove(&member);
@@ -49,14 +49,14 @@ impl Node {
     }
 
     pub(super) fn check_change(&self, change: &MembersChange) -> Result<(), RequestError> {
-        if let Err(refusal) = check_urls(change) {
+        if let Err(error) = check_urls(change) {
             // etcd looks for the member first.
             let is_unknown = matches!(change, MembersChange::UpdateUrls { member, .. }
                 if self.state.membership.member(*member).is_none());
             return Err(if is_unknown {
                 RequestError::MemberNotFound
             } else {
-                refusal
+                error
             });
         }
         let is_strict = self.config.strict_reconfig_check;
@@ -93,8 +93,8 @@ impl Node {
             return Ok(());
         }
         let voters = membership.voters().count();
-        let left = membership.voters().filter(|voter| voter.id != id).count();
-        if self.started_voters(Some(id)) < quorum(left) {
+        let remaining = membership.voters().filter(|voter| voter.id != id).count();
+        if self.started_voters(Some(id)) < quorum(remaining) {
             return Err(RequestError::MemberNotEnoughStarted);
         }
         // A member that is down is no part of the quorum that works.
@@ -145,13 +145,13 @@ impl Node {
     }
 
     /// This member is none any more: from now on it only helps the others to hear of it.
-    pub(super) fn say_farewell(&mut self) {
-        self.leaving.get_or_insert(self.now.after(FAREWELL));
+    pub(super) fn schedule_exit(&mut self) {
+        self.exit_at.get_or_insert(self.now.after(EXIT_DELAY));
     }
 
     /// Ends a member that was removed, when it is time.
-    pub(super) fn leave_when_due(&mut self) {
-        if !self.stopped && self.leaving.is_some_and(|end| end <= self.now) {
+    pub(super) fn exit_when_due(&mut self) {
+        if !self.stopped && self.exit_at.is_some_and(|end| end <= self.now) {
             self.stopped = true;
             self.out.push(Output::Stop(REMOVED.to_owned()));
         }

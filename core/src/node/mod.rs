@@ -13,20 +13,20 @@
 //! Architecture invariant: time is only what `handle` was told; a stall of the driver is not time (at most one
 //! election timeout of ticks is made up).
 
-mod alone;
 mod applying;
 mod check;
 mod checkpoints;
 mod corruption;
+mod force_new_cluster;
 mod leadership;
 mod measure;
 mod membership;
-mod patience;
 mod policies;
-mod questions;
+mod queries;
 mod recover;
 mod renewals;
 mod snapshots;
+mod timeouts;
 mod upkeep;
 mod versions;
 mod waiting;
@@ -41,30 +41,31 @@ use quorate_proto::etcdserverpb as pb;
 
 pub use quorate_proto::ETCD_VERSION;
 
-pub use alone::Forced;
+pub use force_new_cluster::ForcedNewCluster;
 pub use measure::{Applied, Counts, LEASE_TTL_BOUNDS};
 pub use membership::REMOVED;
 pub use recover::{LogContents, Recovered};
 
 use crate::apply::State;
-pub use crate::apply::{ReceivedImage, RecoverError};
+pub use crate::apply::{ReceivedSnapshot, RecoverError};
 use crate::auth::{self, AuthView};
 use crate::boundary::{Config, Input, MembersChange, Output, Request, RequestIds, Response};
 use crate::checkpoint::Downgrade;
+pub use crate::compat::node::*;
 use crate::consensus::{self, Consensus, Proposal};
 use crate::error::RequestError;
 use crate::member::version::{MajorMinor, major_minor};
 use crate::mvcc::View;
 use crate::types::{Index, MemberId, Revision, Term, Ticket, Time};
 use checkpoints::Checkpoints;
-use corruption::Comparisons;
+use corruption::CorruptionChecks;
 use leadership::Leadership;
-use policies::Acting;
-use questions::{Question, Questions};
+use policies::Automation;
+use queries::{Queries, Query};
 use renewals::Renewals;
-use snapshots::{Accepted, Incoming, Sending};
+use snapshots::{AcceptedState, IncomingSnapshot, OutgoingSnapshot};
 use upkeep::{COMPACT_INTERVAL, Upkeep};
-use waiting::{Awaited, Proposals, Reads};
+use waiting::{Proposals, ReadPurpose, Reads};
 
 /// Unanswered proposals and reads of clients; more are refused with `too many requests`.
 const OPEN_REQUESTS_MAX: usize = 1 << 16;
@@ -87,7 +88,7 @@ pub struct Node {
     /// Renewals without an answer. Each unconfirmed one is among the reads, too.
     renewals: Renewals,
     /// Questions that wait until the state is new enough.
-    questions: Questions,
+    queries: Queries,
     /// Physical compactions whose rows are still being removed.
     compactions: Vec<(Ticket, Response)>,
     /// Leader changes.
@@ -95,21 +96,21 @@ pub struct Node {
     /// What the member does by itself.
     upkeep: Upkeep,
     /// What it does by itself only if an operator wants that.
-    acting: Acting,
+    automation: Automation,
     /// Checkpoints.
     checkpoints: Checkpoints,
     /// Comparisons of the members' data.
-    comparisons: Comparisons,
+    corruption_checks: CorruptionChecks,
     /// A snapshot that raft has not seen yet.
-    incoming: Option<Incoming>,
+    incoming_snapshot: Option<IncomingSnapshot>,
     /// The state of the snapshot that raft has taken, until the log begins anew.
-    accepted: Option<Box<Accepted>>,
+    accepted_snapshot: Option<Box<AcceptedState>>,
     /// Snapshots that were sent lately.
-    sending: BTreeMap<MemberId, Sending>,
+    outgoing_snapshots: BTreeMap<MemberId, OutgoingSnapshot>,
     /// Since when the links to other members are up.
     active_since: BTreeMap<MemberId, Time>,
     /// When this member ends, once it was removed; until then it serves no client, but tells the others what it knows.
-    leaving: Option<Time>,
+    exit_at: Option<Time>,
     /// Ids of the requests that the node makes itself.
     ids: RequestIds,
     /// The time of the last input; never goes back.
@@ -117,7 +118,7 @@ pub struct Node {
     /// When the next tick is due.
     tick_due: Time,
     /// What metrics want to know.
-    measured: measure::Measured,
+    metrics: measure::NodeMetrics,
     /// What `flush` will hand out.
     out: Vec<Output>,
     /// (revision, compact revision) that the watch hubs were last told of.
@@ -178,14 +179,14 @@ pub struct Status {
 impl Node {
     /// A member as it stood when it last stopped, or a new one.
     pub fn new(config: Config, recovered: Recovered, now: Time) -> Self {
-        let mut node = Self::patient(config, recovered, now);
+        let mut node = Self::without_tick_advance(config, recovered, now);
         node.shorten_first_election();
         node
     }
 
     /// The same, which waits for a leader as long at its start as at any other time
     /// (`--initial-election-tick-advance=false`).
-    pub fn patient(config: Config, recovered: Recovered, now: Time) -> Self {
+    pub fn without_tick_advance(config: Config, recovered: Recovered, now: Time) -> Self {
         let Recovered {
             hard_state,
             snapshot_index,
@@ -202,7 +203,7 @@ impl Node {
             .map_or(snapshot_index, |entry| Index(entry.index));
         let bootstrap = is_bootstrap.then(|| (entries.clone(), hard_state));
         let checkpoints = Checkpoints::new(&state);
-        let start = consensus::Start {
+        let start = consensus::InitialState {
             hard_state,
             conf_state: state.membership.conf_state(),
             snapshot_index,
@@ -215,26 +216,26 @@ impl Node {
             proposals: Proposals::default(),
             reads: Reads::default(),
             renewals: Renewals::new(),
-            questions: Questions::new(),
+            queries: Queries::new(),
             compactions: Vec::new(),
             leadership: Leadership::new(now),
             upkeep: Upkeep::new(now),
-            acting: Acting::default(),
+            automation: Automation::default(),
             checkpoints,
-            comparisons: Comparisons::new(
+            corruption_checks: CorruptionChecks::new(
                 now,
                 config.corrupt_check_interval,
                 config.compact_hash_check_interval,
             ),
-            incoming: None,
-            accepted: None,
-            sending: BTreeMap::new(),
+            incoming_snapshot: None,
+            accepted_snapshot: None,
+            outgoing_snapshots: BTreeMap::new(),
             active_since: BTreeMap::new(),
-            leaving: None,
+            exit_at: None,
             ids: config.request_ids.clone(),
             now,
             tick_due: now.after(config.tick),
-            measured: measure::Measured::default(),
+            metrics: measure::NodeMetrics::default(),
             out: Vec::new(),
             announced: (state.store.revision(), state.store.compact_revision()),
             members: Arc::default(),
@@ -260,7 +261,7 @@ impl Node {
         let checkpoint = node.checkpoints.record.clone();
         node.consensus.offer_checkpoint(checkpoint.as_ref());
         if node.state.membership.is_removed(node.config.member) {
-            node.say_farewell();
+            node.schedule_exit();
         }
         node.refresh_alarms();
         node.announce_peers();
@@ -276,7 +277,7 @@ impl Node {
         match input {
             Input::Wake => {}
             Input::Receive { from, message } => self.on_message(from, message),
-            Input::Request { ticket, .. } if self.leaving.is_some() => {
+            Input::Request { ticket, .. } if self.exit_at.is_some() => {
                 self.reply(ticket, Err(RequestError::Stopped));
             }
             Input::Request { ticket, request } => self.on_request(ticket, request),
@@ -289,9 +290,9 @@ impl Node {
                 image,
             } => self.on_snapshot(from, message, image),
             Input::SnapshotSent { to, done } => self.on_snapshot_sent(to, done),
-            Input::HashesGathered(gathered) => self.on_gathered(gathered),
+            Input::HashesGathered(gathered) => self.on_hashes_gathered(gathered),
             Input::Unreachable(member) => self.consensus.report_unreachable(member),
-            Input::PeerActivity { member, is_active } => self.on_activity(member, is_active),
+            Input::PeerActivity { member, is_active } => self.on_peer_activity(member, is_active),
             Input::PeerVersion { member, version } => {
                 let version = version.as_deref().and_then(major_minor);
                 self.member_versions.insert(member.0, version);
@@ -304,12 +305,12 @@ impl Node {
     pub fn flush(&mut self, out: &mut Vec<Output>) {
         while !self.stopped {
             self.run_upkeep();
-            self.take_incoming();
+            self.process_incoming_snapshot();
             // A promotion that waited is proposed at once.
             self.release_reads();
             self.propose_queued();
             self.begin_read_round();
-            self.consensus.tell_committed(self.now);
+            self.consensus.notify_commit(self.now);
             let Some(progress) = self.consensus.step(&mut self.out) else {
                 break;
             };
@@ -322,11 +323,11 @@ impl Node {
             self.apply_committed(progress.committed);
         }
         self.consensus.request_old_entries(&mut self.out);
-        self.answer_without_leader();
+        self.list_leases_without_leader();
         self.retry_renewals();
         self.announce_store();
-        self.note_snapshots_sent();
-        self.leave_when_due();
+        self.track_outgoing_snapshots();
+        self.exit_when_due();
         out.append(&mut self.out);
     }
 
@@ -336,15 +337,15 @@ impl Node {
             return Time::NEVER;
         }
         // A compaction that waits for a reader is tried again at the next tick: until then it would only spin.
-        if self.state.store.is_compacting() && !self.state.store.is_compaction_held() {
+        if self.state.store.is_compacting() && !self.state.store.is_compaction_blocked() {
             return self.now.after(COMPACT_INTERVAL);
         }
-        let read_retry = match self.reads.newest_began() {
-            Some(began) if self.can_confirm_reads() => began.after(READ_RETRY),
+        let read_retry = match self.reads.newest_round_start() {
+            Some(started_at) if self.can_confirm_reads() => started_at.after(READ_RETRY),
             _ => Time::NEVER,
         };
         // Leases that end while nothing can be proposed are seen to at the next tick after that.
-        let leases = if self.may_propose_own() {
+        let leases = if self.can_propose_internal() {
             self.state.lessor.deadline()
         } else {
             Time::NEVER
@@ -352,8 +353,8 @@ impl Node {
         self.tick_due
             .min(leases)
             .min(read_retry)
-            .min(self.consensus.tell_due())
-            .min(self.leaving.unwrap_or(Time::NEVER))
+            .min(self.consensus.notify_deadline())
+            .min(self.exit_at.unwrap_or(Time::NEVER))
     }
 
     /// A handle to read the store with.
@@ -424,7 +425,7 @@ impl Node {
     fn on_message(&mut self, from: MemberId, message: quorate_proto::raftpb::Message) {
         // The transport knows the sender; a message that claims another sender is not from a member.
         if message.from == from.0 && !self.state.membership.is_removed(from) {
-            self.note_heard(from);
+            self.record_peer_message(from);
             // What cannot be understood is dropped, as if the network had lost it.
             let _ = self.consensus.receive(message);
         }
@@ -440,23 +441,27 @@ impl Node {
                     .open(self.now, ticket, Proposal::Request(payload));
             }
             Request::ChangeMembers(MembersChange::Promote(learner)) => {
-                self.on_question(ticket, Question::Promotion(learner));
+                self.on_query(ticket, Query::Promotion(learner));
             }
-            Request::ChangeMembers(change) => self.on_change(ticket, &change),
-            Request::ReadIndex => self.reads.arrive(self.now, ticket, Awaited::Read),
+            Request::ChangeMembers(change) => self.on_membership_change(ticket, &change),
+            Request::ReadIndex => self.reads.enqueue(self.now, ticket, ReadPurpose::Read),
             Request::LeaseRenew(id) => self.on_renew(ticket, id),
             Request::LeaseTimeToLive { id, keys } => {
-                self.on_question(ticket, Question::TimeToLive { id, keys });
+                self.on_query(ticket, Query::TimeToLive { id, keys });
             }
-            Request::LeaseLeases => self.on_question(ticket, Question::Leases),
-            Request::PermitLease { who, id, writes } => {
+            Request::LeaseLeases => self.on_query(ticket, Query::Leases),
+            Request::PermitLease {
+                who: identity,
+                id,
+                writes,
+            } => {
                 let State { auth, lessor, .. } = &self.state;
-                let permitted = auth::permit_lease(auth.rules(), lessor, &who, id, writes);
+                let permitted = auth::permit_lease(auth.rules(), lessor, &identity, id, writes);
                 self.reply(ticket, permitted.map(|()| Response::Permitted));
             }
             Request::TransferLeader(target) => self.on_transfer(ticket, target),
             Request::Checkpoint => self.checkpoints.waiting.push(ticket),
-            Request::Image => self.checkpoints.images.push(ticket),
+            Request::Image => self.checkpoints.backup_requests.push(ticket),
         }
     }
 
@@ -474,21 +479,21 @@ impl Node {
     }
 
     /// Proposes something of this member's own.
-    fn propose_own(&mut self, request: pb::InternalRaftRequest) {
+    fn propose_internal(&mut self, request: pb::InternalRaftRequest) {
         let id = self.ids.take();
         let ends_lease = request.lease_revoke.is_some();
-        let header = Some(self.state.auth.own_header(id, ends_lease));
+        let header = Some(self.state.auth.internal_request_header(id, ends_lease));
         let payload = pb::InternalRaftRequest { header, ..request }.encode_to_vec();
         self.proposals.queue(Ticket(id), Bytes::from(payload));
     }
 
     /// Confirms leadership for all reads that wait, in one round of heartbeats.
     fn begin_read_round(&mut self) {
-        let began_last = self.now.0.checked_sub(nanos(READ_RETRY)).map(Time);
+        let retry_cutoff = self.now.0.checked_sub(nanos(READ_RETRY)).map(Time);
         let term = self.consensus.term();
-        if self.reads.may_begin(began_last, term) && self.can_confirm_reads() {
+        if self.reads.may_begin(retry_cutoff, term) && self.can_confirm_reads() {
             #[cfg(feature = "museum")]
-            if let Some(context) = self.reads.context_again(self.now, term) {
+            if let Some(context) = self.reads.reuse_context(self.now, term) {
                 return self.consensus.read_index(context);
             }
             let context = self.ids.take().to_be_bytes();
@@ -509,11 +514,11 @@ impl Node {
 
     fn release_reads(&mut self) {
         for read in self.reads.release(self.state.index) {
-            match read.awaited {
-                Awaited::Read => self.reply(read.ticket, Ok(Response::ReadReady)),
-                Awaited::Renewal => self.confirm_renewal(read.ticket),
-                Awaited::Comparison => self.confirm_comparison(),
-                Awaited::Answer => self.answer_question(read.ticket),
+            match read.purpose {
+                ReadPurpose::Read => self.reply(read.ticket, Ok(Response::ReadReady)),
+                ReadPurpose::Renewal => self.confirm_renewal(read.ticket),
+                ReadPurpose::CorruptionCheck => self.on_corruption_read_confirmed(),
+                ReadPurpose::Query => self.on_query_ready(read.ticket),
             }
         }
     }

@@ -2,7 +2,7 @@
 
 use quorate_proto::raftpb;
 
-use crate::apply::reconcile::Base;
+use crate::apply::reconcile::BaseSnapshot;
 use crate::apply::{self, Reconciliation, RecoverError, State};
 use crate::checkpoint::MemberRecord;
 use crate::disk::Content;
@@ -47,7 +47,7 @@ pub struct LogContents {
 impl LogContents {
     /// Whether the log's owner lost power before the entries that found its cluster were durable: the hard state that
     /// ends them is missing. Nothing was said to anybody then, and the member is to be founded again, on this log.
-    pub fn is_unfinished_founding(&self) -> bool {
+    pub fn is_incomplete_bootstrap(&self) -> bool {
         self.hard_state.is_empty() && self.snapshot_index == Index(0)
     }
 
@@ -153,22 +153,22 @@ impl Recovered {
 
     /// A member that was here before. `image` is the content of `snap/db` if there is one.
     pub fn from_disk(
-        image: Option<Content>,
+        checkpoint: Option<Content>,
         log: LogContents,
         lease: lease::Config,
     ) -> Result<Self, RecoverError> {
-        Self::from_files(image, log, None, lease)
+        Self::from_files(checkpoint, log, None, lease)
     }
 
     /// The same with the Raft snapshot that the log continues from, if that was read.
     pub(crate) fn from_files(
-        image: Option<Content>,
+        checkpoint: Option<Content>,
         log: LogContents,
-        base: Option<Base>,
+        base: Option<BaseSnapshot>,
         lease: lease::Config,
     ) -> Result<Self, RecoverError> {
-        let state = match image {
-            Some(image) => apply::state_of(image, lease)?,
+        let state = match checkpoint {
+            Some(checkpoint) => apply::load_state(checkpoint, lease)?,
             None => State::new(Lessor::new(lease)),
         };
         Self::from_state(state, log, base)
@@ -178,12 +178,12 @@ impl Recovered {
     pub(crate) fn from_state(
         mut state: State,
         log: LogContents,
-        base: Option<Base>,
+        base: Option<BaseSnapshot>,
     ) -> Result<Self, RecoverError> {
         log.check_against(state.index)?;
         let unknown = raftpb::ConfState::default();
-        let base =
-            base.unwrap_or_else(|| Base::new(log.snapshot_index, log.snapshot_term, &unknown));
+        let base = base
+            .unwrap_or_else(|| BaseSnapshot::new(log.snapshot_index, log.snapshot_term, &unknown));
         let reconciliation = state.reconcile(&base, &log.entries, Index(log.hard_state.commit))?;
         let mut hard_state = log.hard_state;
         if hard_state.term != 0 && museum::strikes(Bug::VoteForgotten) {

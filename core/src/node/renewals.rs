@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_proto::etcdserverpb as pb;
 
 use super::Node;
-use super::waiting::Awaited;
+use super::waiting::ReadPurpose;
 use crate::boundary::Response;
 use crate::error::RequestError;
 use crate::lease::Renewal;
@@ -19,9 +19,9 @@ use crate::types::{LeaseId, Term, Ticket, Time};
 
 /// A renewal without an answer.
 #[derive(Debug)]
-pub(super) struct Renewing {
+pub(super) struct PendingRenewal {
     lease: LeaseId,
-    came: Time,
+    arrived_at: Time,
     /// The term in which this member led when it came; its answer is of that term or none.
     term: Term,
     stage: Stage,
@@ -38,52 +38,52 @@ enum Stage {
 }
 
 /// Renewals without an answer.
-pub(super) type Renewals = BTreeMap<Ticket, Renewing>;
+pub(super) type Renewals = BTreeMap<Ticket, PendingRenewal>;
 
 impl Node {
     pub(super) fn on_renew(&mut self, ticket: Ticket, lease: LeaseId) {
         if !self.state.lessor.is_leader() {
             return self.reply(ticket, Err(RequestError::NotLeader));
         }
-        let renewing = Renewing {
+        let renewal = PendingRenewal {
             lease,
-            came: self.now,
+            arrived_at: self.now,
             term: self.consensus.term(),
             stage: Stage::Unconfirmed,
         };
-        let known = self.renewals.insert(ticket, renewing);
-        assert!(known.is_none(), "ticket {} is used twice", ticket.0);
-        self.reads.arrive(self.now, ticket, Awaited::Renewal);
+        let previous = self.renewals.insert(ticket, renewal);
+        assert!(previous.is_none(), "ticket {} is used twice", ticket.0);
+        self.reads.enqueue(self.now, ticket, ReadPurpose::Renewal);
     }
 
     /// This member led after the renewal of this ticket came.
     pub(super) fn confirm_renewal(&mut self, ticket: Ticket) {
-        let renewing = self.renewals.get_mut(&ticket);
-        renewing.expect("it waits for its confirmation").stage = Stage::Confirmed;
+        let renewal = self.renewals.get_mut(&ticket);
+        renewal.expect("it waits for its confirmation").stage = Stage::Confirmed;
     }
 
     /// Tries each confirmed renewal; those that must wait for the log stay. A deposed leader answers none.
     pub(super) fn retry_renewals(&mut self) {
-        let (leads, term) = (self.state.lessor.is_leader(), self.consensus.term());
-        let tried = self.renewals.extract_if(.., |_, renewing| {
-            renewing.stage != Stage::Unconfirmed || !leads || renewing.term != term
+        let (is_leader, term) = (self.state.lessor.is_leader(), self.consensus.term());
+        let ready = self.renewals.extract_if(.., |_, renewal| {
+            renewal.stage != Stage::Unconfirmed || !is_leader || renewal.term != term
         });
         let mut unconfirmed = BTreeSet::new();
-        for (ticket, renewing) in tried.collect::<Vec<_>>() {
-            if !leads || renewing.term != term {
-                if renewing.stage == Stage::Unconfirmed {
+        for (ticket, renewal) in ready.collect::<Vec<_>>() {
+            if !is_leader || renewal.term != term {
+                if renewal.stage == Stage::Unconfirmed {
                     unconfirmed.insert(ticket);
                 }
                 self.reply(ticket, Err(RequestError::NotLeader));
                 continue;
             }
-            if renewing.stage == Stage::Clearing && self.state.lessor.is_clearing(renewing.lease) {
-                self.renewals.insert(ticket, renewing);
+            if renewal.stage == Stage::Clearing && self.state.lessor.is_clearing(renewal.lease) {
+                self.renewals.insert(ticket, renewal);
                 continue;
             }
-            match self.state.lessor.renew(self.now, renewing.lease) {
+            match self.state.lessor.renew(self.now, renewal.lease) {
                 Renewal::Renewed(ttl) => {
-                    self.measured.counts.leases_renewed += 1;
+                    self.metrics.counts.leases_renewed += 1;
                     self.reply(ticket, Ok(Response::LeaseRenewed { ttl }));
                 }
                 Renewal::Unknown if museum::strikes(Bug::EndedLeaseRenewed) => {
@@ -92,31 +92,39 @@ impl Node {
                 Renewal::Unknown => self.reply(ticket, Ok(Response::LeaseRenewed { ttl: 0 })),
                 Renewal::NotLeader => self.reply(ticket, Err(RequestError::NotLeader)),
                 Renewal::Expired => {
-                    self.renewals.insert(ticket, renewing);
+                    self.renewals.insert(ticket, renewal);
                 }
-                Renewal::ClearFirst(checkpoint) => self.clear_first(ticket, renewing, checkpoint),
+                Renewal::ClearFirst(checkpoint) => {
+                    self.clear_lease_checkpoint(ticket, renewal, checkpoint)
+                }
             }
         }
-        self.reads.forget(&unconfirmed);
+        self.reads.remove(&unconfirmed);
     }
 
     /// Asks the log to take a note back; again if a newer note came behind that.
-    fn clear_first(&mut self, ticket: Ticket, renewing: Renewing, checkpoint: pb::LeaseCheckpoint) {
+    fn clear_lease_checkpoint(
+        &mut self,
+        ticket: Ticket,
+        renewal: PendingRenewal,
+        checkpoint: pb::LeaseCheckpoint,
+    ) {
         let checkpoints = vec![checkpoint];
-        self.propose_own(pb::InternalRaftRequest {
+        self.propose_internal(pb::InternalRaftRequest {
             lease_checkpoint: Some(pb::LeaseCheckpointRequest { checkpoints }),
             ..Default::default()
         });
         let stage = Stage::Clearing;
-        self.renewals.insert(ticket, Renewing { stage, ..renewing });
+        self.renewals
+            .insert(ticket, PendingRenewal { stage, ..renewal });
     }
 
     /// Ends the waiting of the confirmed ones that came at or before `start_last`; the others end with the reads.
-    pub(super) fn expire_renewals(&mut self, start_last: Time) {
-        let late = self.renewals.extract_if(.., |_, renewing| {
-            renewing.stage != Stage::Unconfirmed && renewing.came <= start_last
+    pub(super) fn expire_renewals(&mut self, cutoff: Time) {
+        let expired = self.renewals.extract_if(.., |_, renewal| {
+            renewal.stage != Stage::Unconfirmed && renewal.arrived_at <= cutoff
         });
-        for (ticket, _) in late.collect::<Vec<_>>() {
+        for (ticket, _) in expired.collect::<Vec<_>>() {
             self.reply(ticket, Err(RequestError::Timeout));
         }
     }

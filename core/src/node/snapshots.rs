@@ -11,27 +11,27 @@
 
 use quorate_proto::raftpb;
 
-use super::checkpoints::record_of;
+use super::checkpoints::snapshot_record;
 use super::{Node, nanos};
-use crate::apply::{ReceivedImage, State};
+use crate::apply::{ReceivedSnapshot, State};
 use crate::auth::TokenChange;
 use crate::boundary::{Output, SnapshotRecord};
 use crate::museum::{self, Bug};
 use crate::types::{Index, MemberId, Term, Time};
 
 /// Entries behind a snapshot are kept for this long after it was sent, for its receiver to go on with; etcd's value.
-const KEPT_AFTER_SENDING: std::time::Duration = std::time::Duration::from_secs(30);
+const WAL_RETENTION_AFTER_SEND: std::time::Duration = std::time::Duration::from_secs(30);
 
 /// A snapshot that raft has not seen yet.
 #[derive(Debug)]
-pub(super) struct Incoming {
+pub(super) struct IncomingSnapshot {
     message: raftpb::Message,
-    image: Box<ReceivedImage>,
+    received: Box<ReceivedSnapshot>,
 }
 
 /// A snapshot that Raft has accepted.
 #[derive(Debug)]
-pub(super) struct Accepted {
+pub(super) struct AcceptedState {
     state: State,
     /// Whether its file has a wrong membership, which `state` corrects.
     is_stale: bool,
@@ -39,11 +39,11 @@ pub(super) struct Accepted {
 
 /// A snapshot that was sent, or is being sent.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Sending {
+pub(super) struct OutgoingSnapshot {
     /// The receiver goes on after this.
     index: Index,
     /// When all of it was there.
-    done: Option<Time>,
+    finished_at: Option<Time>,
 }
 
 impl Node {
@@ -52,54 +52,59 @@ impl Node {
         &mut self,
         from: MemberId,
         message: raftpb::Message,
-        mut image: Box<ReceivedImage>,
+        mut received: Box<ReceivedSnapshot>,
     ) {
         let from_member = message.from == from.0 && !self.state.membership.is_removed(from);
-        if !from_member || image.reconcile(&message).is_err() || !fits(&message, &image) {
-            return self.out.push(Output::Discard(image.install));
+        if !from_member
+            || received.reconcile(&message).is_err()
+            || !metadata_matches(&message, &received)
+        {
+            return self.out.push(Output::Discard(received.install));
         }
-        let waiting = self.incoming.replace(Incoming { message, image });
-        if let Some(Incoming { image, .. }) = waiting {
-            self.out.push(Output::Discard(image.install));
+        let waiting = self
+            .incoming_snapshot
+            .replace(IncomingSnapshot { message, received });
+        if let Some(IncomingSnapshot { received, .. }) = waiting {
+            self.out.push(Output::Discard(received.install));
         }
     }
 
     /// Lets raft decide on the snapshot that waits. A checkpoint under way would later replace what it installs.
-    pub(super) fn take_incoming(&mut self) {
-        if self.incoming.is_none() || self.consensus.is_restoring() {
+    pub(super) fn process_incoming_snapshot(&mut self) {
+        if self.incoming_snapshot.is_none() || self.consensus.is_restoring() {
             return;
         }
         if self.checkpoints.in_flight.is_some() && !museum::strikes(Bug::CheckpointDuringInstall) {
             return;
         }
-        let Some(Incoming { message, image }) = self.incoming.take() else {
+        let Some(IncomingSnapshot { message, received }) = self.incoming_snapshot.take() else {
             return;
         };
-        let record = record_of(&image.state);
-        let ReceivedImage {
+        let record = snapshot_record(&received.state);
+        let ReceivedSnapshot {
             state,
             install,
             is_stale,
             ..
-        } = *image;
+        } = *received;
         // An installation that a crash has cut leaves an image, and so a state, that is ahead of the log. What is older
         // is of no use then; the same is taken, for the log's sake.
         if state.index < self.state.index {
             return self.out.push(Output::Discard(install));
         }
         match self.consensus.receive_snapshot(message, record, install) {
-            Ok(()) => self.accepted = Some(Box::new(Accepted { state, is_stale })),
+            Ok(()) => self.accepted_snapshot = Some(Box::new(AcceptedState { state, is_stale })),
             Err(install) => self.out.push(Output::Discard(install)),
         }
     }
 
     /// The log begins anew after the snapshot, and so does the state.
     pub(super) fn restore(&mut self) {
-        let Accepted {
+        let AcceptedState {
             mut state,
             is_stale,
         } = *self
-            .accepted
+            .accepted_snapshot
             .take()
             .expect("raft restores what it was given");
         assert!(
@@ -113,7 +118,7 @@ impl Node {
         self.state = state;
         let data_bytes = self.state.store.size_bytes();
         self.checkpoints
-            .on_installed(record_of(&self.state), data_bytes);
+            .on_installed(snapshot_record(&self.state), data_bytes);
         if is_stale {
             self.make_checkpoint_due();
         }
@@ -121,7 +126,7 @@ impl Node {
         self.consensus
             .offer_checkpoint(self.checkpoints.record.as_ref());
         // They were compactions of a store that is gone; logically they have happened.
-        self.answer_compactions();
+        self.reply_to_compactions();
         self.refresh_alarms();
         self.announce_peers();
     }
@@ -143,28 +148,28 @@ impl Node {
     }
 
     /// Remembers what leaves, so that the log is kept for its receiver.
-    pub(super) fn note_snapshots_sent(&mut self) {
+    pub(super) fn track_outgoing_snapshots(&mut self) {
         for output in &self.out {
             if let Output::SendSnapshot { to, message } = output {
                 let index = message
                     .snapshot
                     .as_ref()
                     .map_or(0, |snapshot| snapshot.metadata.index);
-                let sending = Sending {
+                let outgoing = OutgoingSnapshot {
                     index: Index(index),
-                    done: None,
+                    finished_at: None,
                 };
-                self.sending.insert(*to, sending);
+                self.outgoing_snapshots.insert(*to, outgoing);
             }
         }
     }
 
     /// A snapshot has reached its receiver, or has not.
     pub(super) fn on_snapshot_sent(&mut self, to: MemberId, done: bool) {
-        if let Some(sending) = self.sending.get_mut(&to) {
-            sending.done = Some(self.now);
+        if let Some(outgoing) = self.outgoing_snapshots.get_mut(&to) {
+            outgoing.finished_at = Some(self.now);
             if !done {
-                self.sending.remove(&to);
+                self.outgoing_snapshots.remove(&to);
             }
         }
         self.consensus.report_snapshot(to, done);
@@ -172,17 +177,24 @@ impl Node {
 
     /// The first entry that must stay when there is a checkpoint at `index`.
     pub(super) fn purge_before(&mut self, index: Index) -> Index {
-        let kept = nanos(KEPT_AFTER_SENDING);
-        let (now, leads) = (self.now, self.consensus.is_leader());
-        self.sending
-            .retain(|_, sending| leads && sending.done.is_none_or(|done| done.0 + kept > now.0));
-        let needed = self.sending.values().map(|sending| sending.index);
+        let retention = nanos(WAL_RETENTION_AFTER_SEND);
+        let (now, is_leader) = (self.now, self.consensus.is_leader());
+        self.outgoing_snapshots.retain(|_, outgoing| {
+            is_leader
+                && outgoing
+                    .finished_at
+                    .is_none_or(|done| done.0 + retention > now.0)
+        });
+        let needed = self
+            .outgoing_snapshots
+            .values()
+            .map(|outgoing| outgoing.index);
         needed.fold(index, Index::min).next()
     }
 }
 
 /// Whether message and image are of one and the same snapshot.
-fn fits(message: &raftpb::Message, image: &ReceivedImage) -> bool {
+fn metadata_matches(message: &raftpb::Message, received: &ReceivedSnapshot) -> bool {
     let Some(snapshot) = &message.snapshot else {
         return false;
     };
@@ -190,7 +202,7 @@ fn fits(message: &raftpb::Message, image: &ReceivedImage) -> bool {
         index,
         term,
         conf_state,
-    } = record_of(&image.state);
+    } = snapshot_record(&received.state);
     let metadata = &snapshot.metadata;
     let sorted = |ids: &[u64]| {
         let mut ids = ids.to_vec();

@@ -48,44 +48,47 @@ impl Upkeep {
 impl Node {
     /// Everything that is due, before a step of consensus.
     pub(super) fn run_upkeep(&mut self) {
-        self.watch_leadership();
-        self.end_patience();
-        self.compact_a_slice();
+        self.update_leadership();
+        self.expire_requests();
+        self.run_compaction_step();
         self.checkpoint_when_due();
-        self.give_images();
-        if self.leaving.is_some() {
+        self.serve_backup_requests();
+        if self.exit_at.is_some() {
             return;
         }
-        if !self.consensus.is_leader() && self.consensus.is_single_voter() && !self.replays_much() {
+        if !self.consensus.is_leader()
+            && self.consensus.is_single_voter()
+            && !self.has_large_apply_backlog()
+        {
             self.consensus.campaign();
         }
-        if !self.may_propose_own() {
+        if !self.can_propose_internal() {
             return;
         }
         self.publish();
         self.raise_no_space();
-        self.compare_when_due();
+        self.check_corruption_when_due();
         if self.consensus.is_leader() {
-            self.end_leases();
-            self.settle_cluster_version();
+            self.expire_leases();
+            self.update_cluster_version();
         }
     }
 
     /// Whether what this member proposes by itself has a chance: there is a leader, and it stays.
-    pub(super) fn may_propose_own(&self) -> bool {
-        self.leaving.is_none()
+    pub(super) fn can_propose_internal(&self) -> bool {
+        self.exit_at.is_none()
             && self.consensus.leader().is_some()
             && !self.consensus.is_transferring()
     }
 
-    fn replays_much(&self) -> bool {
+    fn has_large_apply_backlog(&self) -> bool {
         self.consensus.committed().0 > self.state.index.0 + CAMPAIGN_UNAPPLIED_MAX
     }
 
-    fn compact_a_slice(&mut self) {
+    fn run_compaction_step(&mut self) {
         if self.state.store.is_compacting() && self.state.store.compact_step(COMPACT_ROWS_PER_FLUSH)
         {
-            self.answer_compactions();
+            self.reply_to_compactions();
         }
     }
 
@@ -107,7 +110,7 @@ impl Node {
             let id = self.ids.take();
             return self
                 .proposals
-                .queue(Ticket(id), v2::publication(id, &member));
+                .queue(Ticket(id), v2::encode_publication(id, &member));
         }
         let member_attributes = Some(membershippb::Attributes {
             name: self.config.name.clone(),
@@ -117,7 +120,7 @@ impl Node {
             member_id: self.config.member.0,
             member_attributes,
         };
-        self.propose_own(pb::InternalRaftRequest {
+        self.propose_internal(pb::InternalRaftRequest {
             cluster_member_attr_set: Some(set),
             ..Default::default()
         });
@@ -134,21 +137,21 @@ impl Node {
             member_id: self.config.member.0,
             alarm: pb::AlarmType::Nospace as i32,
         };
-        self.propose_own(pb::InternalRaftRequest {
+        self.propose_internal(pb::InternalRaftRequest {
             alarm: Some(alarm),
             ..Default::default()
         });
     }
 
     /// The leader proposes what its clock says about leases; the log decides.
-    pub(super) fn end_leases(&mut self) {
+    pub(super) fn expire_leases(&mut self) {
         if self.now < self.state.lessor.deadline() {
             return;
         }
         for id in self.state.lessor.expired(self.now, REVOKES_PER_FLUSH) {
-            self.measured.counts.leases_expired += 1;
+            self.metrics.counts.leases_expired += 1;
             let lease_revoke = Some(pb::LeaseRevokeRequest { id: id.0 });
-            self.propose_own(pb::InternalRaftRequest {
+            self.propose_internal(pb::InternalRaftRequest {
                 lease_revoke,
                 ..Default::default()
             });
@@ -159,7 +162,7 @@ impl Node {
                 break;
             }
             let lease_checkpoint = Some(pb::LeaseCheckpointRequest { checkpoints });
-            self.propose_own(pb::InternalRaftRequest {
+            self.propose_internal(pb::InternalRaftRequest {
                 lease_checkpoint,
                 ..Default::default()
             });

@@ -24,8 +24,8 @@ pub(super) struct Proposals {
 impl Proposals {
     /// A proposal that a client waits for.
     pub(super) fn open(&mut self, now: Time, ticket: Ticket, proposal: Proposal) {
-        let known = self.open.insert(ticket, now);
-        assert!(known.is_none(), "ticket {} is used twice", ticket.0);
+        let previous = self.open.insert(ticket, now);
+        assert!(previous.is_none(), "ticket {} is used twice", ticket.0);
         self.by_age.push_back((now, ticket));
         self.queued.push_back((ticket, proposal));
     }
@@ -42,7 +42,7 @@ impl Proposals {
 
     /// Drops what no client waits for. What this member proposed as the leader is not for the next one: a lease that it
     /// wanted to end may have been renewed there.
-    pub(super) fn forget_own(&mut self) {
+    pub(super) fn drop_internal(&mut self) {
         let open = &self.open;
         self.queued.retain(|(ticket, _)| open.contains_key(ticket));
     }
@@ -58,12 +58,12 @@ impl Proposals {
             return Vec::new(); // As it is in most steps.
         }
         let mut changes = usize::from(!may_change);
-        let now = self.queued.iter().filter(|(_, proposal)| {
-            let goes = !is_change(proposal) || changes == 0;
+        let batch = self.queued.iter().filter(|(_, proposal)| {
+            let is_included = !is_change(proposal) || changes == 0;
             changes += usize::from(is_change(proposal));
-            goes
+            is_included
         });
-        now.map(|(_, proposal)| proposal.clone()).collect()
+        batch.map(|(_, proposal)| proposal.clone()).collect()
     }
 
     /// Consensus has taken what was queued.
@@ -87,12 +87,12 @@ impl Proposals {
     }
 
     /// Ends the waiting of those that came at or before `start_last`: (ticket, when it came).
-    pub(super) fn expire(&mut self, start_last: Time) -> Vec<(Ticket, Time)> {
+    pub(super) fn expire(&mut self, cutoff: Time) -> Vec<(Ticket, Time)> {
         let mut expired = Vec::new();
         while let Some(&(started, ticket)) = self
             .by_age
             .front()
-            .filter(|(started, _)| *started <= start_last)
+            .filter(|(started, _)| *started <= cutoff)
         {
             self.by_age.pop_front();
             if self.open.remove(&ticket).is_some() {
@@ -100,8 +100,11 @@ impl Proposals {
             }
         }
         if !expired.is_empty() {
-            self.queued
-                .retain(|(ticket, _)| expired.iter().all(|(gone, _)| gone != ticket));
+            self.queued.retain(|(ticket, _)| {
+                expired
+                    .iter()
+                    .all(|(expired_ticket, _)| expired_ticket != ticket)
+            });
         }
         expired
     }
@@ -124,39 +127,39 @@ fn is_change(proposal: &Proposal) -> bool {
 
 /// What goes on once the leader has confirmed that it leads and this member has caught up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Awaited {
+pub(super) enum ReadPurpose {
     /// A client reads the view.
     Read,
     /// A lease is renewed.
     Renewal,
     /// The members' data are compared.
-    Comparison,
+    CorruptionCheck,
     /// A question is answered from the state.
-    Answer,
+    Query,
 }
 
 /// Something that waits for a confirmation of leadership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Read {
+pub(super) struct PendingRead {
     pub(super) ticket: Ticket,
-    pub(super) awaited: Awaited,
+    pub(super) purpose: ReadPurpose,
     /// When it came.
-    came: Time,
+    arrived_at: Time,
 }
 
 /// Rounds that may be without an answer at a time. Where the way to the leader and back takes longer than that many
 /// retries, the oldest is given up.
-const ATTEMPTS_MAX: usize = 32;
+const ROUNDS_MAX: usize = 32;
 
 /// A round that confirms leadership, under a context of its own, with the reads that came before it and after the
 /// round before.
 #[derive(Debug)]
-struct Attempt {
+struct ReadRound {
     context: Bytes,
-    began: Time,
+    started_at: Time,
     /// The leader of a term that is over answers no more.
     term: Term,
-    reads: Vec<Read>,
+    reads: Vec<PendingRead>,
 }
 
 /// Linearizable reads. A read that comes while a round is under way waits for the next one, since the confirmation of a
@@ -164,96 +167,96 @@ struct Attempt {
 /// but it still counts when its answer comes late: it may have far to go.
 #[derive(Debug, Default)]
 pub(super) struct Reads {
-    arrived: Vec<Read>,
+    arrived: Vec<PendingRead>,
     /// Without an answer, the oldest first.
-    attempts: VecDeque<Attempt>,
+    rounds: VecDeque<ReadRound>,
     /// Confirmed: may run once this index is applied.
-    confirmed: Vec<(Index, Vec<Read>)>,
+    confirmed: Vec<(Index, Vec<PendingRead>)>,
 }
 
 impl Reads {
-    pub(super) fn arrive(&mut self, came: Time, ticket: Ticket, awaited: Awaited) {
-        self.arrived.push(Read {
+    pub(super) fn enqueue(&mut self, arrived_at: Time, ticket: Ticket, purpose: ReadPurpose) {
+        self.arrived.push(PendingRead {
             ticket,
-            awaited,
-            came,
+            purpose,
+            arrived_at,
         });
     }
 
     /// One that needs no confirmation, only that what this member knows to be committed now is applied.
     pub(super) fn await_applied(
         &mut self,
-        came: Time,
+        arrived_at: Time,
         ticket: Ticket,
-        awaited: Awaited,
+        purpose: ReadPurpose,
         committed: Index,
     ) {
-        let read = Read {
+        let read = PendingRead {
             ticket,
-            awaited,
-            came,
+            purpose,
+            arrived_at,
         };
         self.confirmed.push((committed, vec![read]));
     }
 
     pub(super) fn open_count(&self) -> usize {
-        let attempted = self.attempts.iter().map(|attempt| attempt.reads.len());
+        let in_rounds = self.rounds.iter().map(|round| round.reads.len());
         let confirmed = self.confirmed.iter().map(|(_, reads)| reads.len());
-        self.arrived.len() + attempted.sum::<usize>() + confirmed.sum::<usize>()
+        self.arrived.len() + in_rounds.sum::<usize>() + confirmed.sum::<usize>()
     }
 
     /// Whether reads wait for a round to begin: none is under way, or the newest began at or before `began_last` or in
     /// another term.
-    pub(super) fn may_begin(&self, began_last: Option<Time>, term: Term) -> bool {
-        match self.attempts.back() {
+    pub(super) fn may_begin(&self, retry_cutoff: Option<Time>, term: Term) -> bool {
+        match self.rounds.back() {
             None => !self.arrived.is_empty(),
             Some(newest) => {
-                newest.term != term || began_last.is_some_and(|last| newest.began <= last)
+                newest.term != term || retry_cutoff.is_some_and(|last| newest.started_at <= last)
             }
         }
     }
 
     /// The context of the round under way, which is tried again as it is.
     #[cfg(feature = "museum")]
-    pub(super) fn context_again(&mut self, now: Time, term: Term) -> Option<Vec<u8>> {
+    pub(super) fn reuse_context(&mut self, now: Time, term: Term) -> Option<Vec<u8>> {
         use crate::museum::{Bug, strikes};
-        let newest = self.attempts.back_mut();
+        let newest = self.rounds.back_mut();
         let newest = newest.filter(|_| strikes(Bug::ReadContextUsedAgain))?;
-        (newest.began, newest.term) = (now, term);
+        (newest.started_at, newest.term) = (now, term);
         Some(newest.context.to_vec())
     }
 
     /// All waiting reads become part of a round under a context that was never used before.
     pub(super) fn begin(&mut self, now: Time, term: Term, context: Bytes) {
         let reads = std::mem::take(&mut self.arrived);
-        self.attempts.push_back(Attempt {
+        self.rounds.push_back(ReadRound {
             context,
-            began: now,
+            started_at: now,
             term,
             reads,
         });
-        if self.attempts.len() > ATTEMPTS_MAX {
-            let oldest = self.attempts.pop_front().expect("there are many");
-            self.attempts[0].reads.splice(0..0, oldest.reads);
+        if self.rounds.len() > ROUNDS_MAX {
+            let oldest = self.rounds.pop_front().expect("there are many");
+            self.rounds[0].reads.splice(0..0, oldest.reads);
         }
     }
 
     /// A confirmation: what was asked for before its round began has it. One for a round that was given up, or had an
     /// answer already, is ignored.
     pub(super) fn confirm(&mut self, context: &[u8], index: Index) {
-        let place = self
-            .attempts
+        let position = self
+            .rounds
             .iter()
-            .position(|attempt| attempt.context == context);
-        if let Some(place) = place {
-            let attempts = self.attempts.drain(..=place);
-            let reads = attempts.flat_map(|attempt| attempt.reads).collect();
+            .position(|round| round.context == context);
+        if let Some(position) = position {
+            let rounds = self.rounds.drain(..=position);
+            let reads = rounds.flat_map(|round| round.reads).collect();
             self.confirmed.push((index, reads));
         }
     }
 
     /// The reads that may run when everything up to `applied` is applied.
-    pub(super) fn release(&mut self, applied: Index) -> Vec<Read> {
+    pub(super) fn release(&mut self, applied: Index) -> Vec<PendingRead> {
         let mut released = Vec::new();
         self.confirmed.retain_mut(|(index, reads)| {
             let waits = *index > applied;
@@ -266,59 +269,59 @@ impl Reads {
     }
 
     /// Ends the waiting of those that have their answer from elsewhere.
-    pub(super) fn forget(&mut self, tickets: &BTreeSet<Ticket>) {
+    pub(super) fn remove(&mut self, tickets: &BTreeSet<Ticket>) {
         if tickets.is_empty() {
             return;
         }
-        let others = |read: &Read| !tickets.contains(&read.ticket);
-        self.arrived.retain(others);
-        for attempt in &mut self.attempts {
-            attempt.reads.retain(others);
+        let is_kept = |read: &PendingRead| !tickets.contains(&read.ticket);
+        self.arrived.retain(is_kept);
+        for round in &mut self.rounds {
+            round.reads.retain(is_kept);
         }
         for (_, reads) in &mut self.confirmed {
-            reads.retain(others);
+            reads.retain(is_kept);
         }
-        self.forget_rounds_without_reads();
+        self.drop_empty_rounds();
     }
 
     /// Ends the waiting of those that came at or before `start_last`.
-    pub(super) fn expire(&mut self, start_last: Time) -> Vec<Read> {
+    pub(super) fn expire(&mut self, cutoff: Time) -> Vec<PendingRead> {
         let mut expired = Vec::new();
-        let mut keep = |reads: &mut Vec<Read>| {
-            expired.extend(reads.extract_if(.., |read| read.came <= start_last));
+        let mut take_expired = |reads: &mut Vec<PendingRead>| {
+            expired.extend(reads.extract_if(.., |read| read.arrived_at <= cutoff));
         };
-        keep(&mut self.arrived);
-        for attempt in &mut self.attempts {
-            keep(&mut attempt.reads);
+        take_expired(&mut self.arrived);
+        for round in &mut self.rounds {
+            take_expired(&mut round.reads);
         }
         for (_, reads) in &mut self.confirmed {
-            keep(reads);
+            take_expired(reads);
         }
-        self.forget_rounds_without_reads();
+        self.drop_empty_rounds();
         expired
     }
 
     /// A round without waiting reads is not tried again.
-    fn forget_rounds_without_reads(&mut self) {
-        if self.attempts.iter().all(|attempt| attempt.reads.is_empty()) {
-            self.attempts.clear();
+    fn drop_empty_rounds(&mut self) {
+        if self.rounds.iter().all(|round| round.reads.is_empty()) {
+            self.rounds.clear();
         }
     }
 
     /// When the newest round under way began.
-    pub(super) fn newest_began(&self) -> Option<Time> {
-        self.attempts.back().map(|attempt| attempt.began)
+    pub(super) fn newest_round_start(&self) -> Option<Time> {
+        self.rounds.back().map(|round| round.started_at)
     }
 
     /// When the oldest read came.
     pub(super) fn oldest(&self) -> Option<Time> {
-        let attempted = self.attempts.iter().flat_map(|attempt| &attempt.reads);
+        let in_rounds = self.rounds.iter().flat_map(|round| &round.reads);
         let confirmed = self.confirmed.iter().flat_map(|(_, reads)| reads);
         self.arrived
             .iter()
-            .chain(attempted)
+            .chain(in_rounds)
             .chain(confirmed)
-            .map(|read| read.came)
+            .map(|read| read.arrived_at)
             .min()
     }
 }
@@ -333,11 +336,11 @@ mod tests {
     }
 
     #[test]
-    fn a_read_never_rides_on_a_round_that_began_before_it() {
+    fn read_never_joins_a_round_that_started_before_it() {
         let mut reads = Reads::default();
-        reads.arrive(Time(1), Ticket(1), Awaited::Read);
+        reads.enqueue(Time(1), Ticket(1), ReadPurpose::Read);
         reads.begin(Time(1), Term(1), Bytes::from_static(b"a"));
-        reads.arrive(Time(2), Ticket(2), Awaited::Read);
+        reads.enqueue(Time(2), Ticket(2), ReadPurpose::Read);
         assert!(!reads.may_begin(None, Term(1)));
         reads.confirm(b"a", Index(5));
         assert_eq!(released(&mut reads, Index(4)), []);
@@ -346,10 +349,10 @@ mod tests {
     }
 
     #[test]
-    fn a_late_confirmation_counts_for_what_came_before_its_round() {
+    fn late_confirmation_releases_reads_that_preceded_its_round() {
         let mut reads = Reads::default();
         for (time, context) in [(1, b"a"), (2, b"b"), (3, b"c")] {
-            reads.arrive(Time(time), Ticket(time), Awaited::Read);
+            reads.enqueue(Time(time), Ticket(time), ReadPurpose::Read);
             let newest_is_old = reads.may_begin(Some(Time(time - 1)), Term(1));
             assert!(newest_is_old);
             reads.begin(Time(time), Term(1), Bytes::from_static(context));
@@ -364,14 +367,14 @@ mod tests {
     }
 
     #[test]
-    fn rounds_that_nobody_answers_do_not_pile_up() {
+    fn unconfirmed_rounds_are_bounded() {
         let mut reads = Reads::default();
-        reads.arrive(Time(0), Ticket(1), Awaited::Read);
+        reads.enqueue(Time(0), Ticket(1), ReadPurpose::Read);
         for round in 0..100_u64 {
             let context = Bytes::from(round.to_be_bytes().to_vec());
             reads.begin(Time(round), Term(1), context);
         }
-        assert_eq!(reads.attempts.len(), ATTEMPTS_MAX);
+        assert_eq!(reads.rounds.len(), ROUNDS_MAX);
         reads.confirm(&0_u64.to_be_bytes(), Index(1));
         assert_eq!(released(&mut reads, Index(9)), []);
         reads.confirm(&99_u64.to_be_bytes(), Index(1));
@@ -379,17 +382,17 @@ mod tests {
     }
 
     #[test]
-    fn what_a_leader_wanted_by_itself_is_not_passed_on() {
+    fn internal_proposals_are_dropped_on_step_down() {
         let mut proposals = Proposals::default();
         proposals.queue(Ticket(1), Bytes::from_static(b"ends a lease"));
         proposals.open(Time(1), Ticket(2), Proposal::Request(Bytes::new()));
-        proposals.forget_own();
+        proposals.drop_internal();
         let left = proposals.queued(true);
         assert!(matches!(&left[..], [Proposal::Request(payload)] if payload.is_empty()));
     }
 
     #[test]
-    fn each_ticket_ends_once() {
+    fn each_ticket_completes_once() {
         let mut proposals = Proposals::default();
         proposals.open(Time(1), Ticket(1), Proposal::Request(Bytes::new()));
         proposals.open(Time(2), Ticket(2), Proposal::Request(Bytes::new()));

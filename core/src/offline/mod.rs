@@ -14,9 +14,9 @@
 //!
 //! [`Replay`] applies a log to an image without a node; [`Survivor`] makes a cluster of a member whose quorum is lost.
 
+mod recovery_check;
 mod replay;
 mod survivor;
-mod verdict;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,8 +27,8 @@ use sha1::{Digest as _, Sha1};
 
 use crate::apply::{self, ApplyError, Reconciliation, RecoverError};
 use crate::boundary::{SnapshotRecord, Write};
-use crate::checkpoint::bolt::{Bucket, Image, Item, Writer};
-use crate::checkpoint::{self, Contents, DATABASE, DIRECTORY, ImageError, Loaded, MemberRecord};
+use crate::checkpoint::bolt::{Bucket, Database, Item, Writer};
+use crate::checkpoint::{self, Contents, DATABASE, DIRECTORY, DatabaseError, Loaded, MemberRecord};
 use crate::disk::{Disk, DiskError, DiskFile, remove_on_error};
 use crate::member::bootstrap_change;
 use crate::mvcc::{self, Row};
@@ -36,9 +36,10 @@ use crate::replica::{self, OpenError};
 use crate::types::{Index, MemberId, Revision, Term, WriteNumber};
 use crate::wal::{self, Metadata, Wal, WalError};
 
+pub use crate::compat::offline::*;
+pub use recovery_check::{Evidence, PeerStatus, Refusal, check_recovery};
 pub use replay::Replay;
-pub use survivor::{Holding, Survivor};
-pub use verdict::{Evidence, PeerStatus, Refusal, check_recovery};
+pub use survivor::{DiskSummary, Survivor};
 
 /// The subdirectory of the WAL directory in which a restore builds the new WAL.
 pub const WAL_STAGING: &str = "restoring";
@@ -56,7 +57,7 @@ const FIRST_TERM: u64 = 1;
 pub enum OfflineError {
     /// The image is damaged or holds what it must not.
     #[error(transparent)]
-    Image(#[from] ImageError),
+    Image(#[from] DatabaseError),
     /// The disk refused.
     #[error(transparent)]
     Disk(#[from] DiskError),
@@ -107,19 +108,19 @@ pub struct Status {
 }
 
 /// Looks at all of an image: first at its structure, then at what is in it.
-pub fn status(image: Bytes) -> Result<Status, ImageError> {
-    let image = Image::open(image)?;
-    image.check_seal()?;
-    image.check()?;
+pub fn status(db: Bytes) -> Result<Status, DatabaseError> {
+    let db = Database::open(db)?;
+    db.verify_checksum()?;
+    db.check()?;
     let mut status = Status {
         hash: 0,
         revision: 0,
         keys: 0,
-        bytes: image.length(),
-        version: text(meta(&image)?.remove(STORAGE_VERSION)),
+        bytes: db.length(),
+        version: text(meta(&db)?.remove(STORAGE_VERSION)),
     };
     let mut live = BTreeSet::new();
-    for bucket in buckets(&image)? {
+    for bucket in buckets(&db)? {
         let bucket = bucket?;
         status.hash = crc32c::crc32c_append(status.hash, bucket.name());
         let is_key = bucket.name() == KEY;
@@ -130,7 +131,7 @@ pub fn status(image: Bytes) -> Result<Status, ImageError> {
             if is_key {
                 let row = checkpoint::row(&key, value)?;
                 status.revision = row.main;
-                let name = name_of(&row)?;
+                let name = key_of(&row)?;
                 if row.tombstone {
                     live.remove(&name);
                 } else {
@@ -152,7 +153,7 @@ pub struct Backup {
 
 /// What a restored directory is to be.
 #[derive(Clone, Debug)]
-pub struct Plan {
+pub struct RestorePlan {
     /// The members of the new cluster.
     pub members: Vec<MemberRecord>,
     /// The one whose directory it is, and the cluster.
@@ -165,7 +166,7 @@ pub struct Plan {
 }
 
 /// Follows a restore, and decides whether it may end.
-pub trait Overseer {
+pub trait RestoreObserver {
     /// About so many more bytes of the backup were read.
     fn on_read(&mut self, bytes: usize);
 
@@ -175,13 +176,13 @@ pub trait Overseer {
 
 impl Backup {
     /// Reads everything but the rows; an image of ours must be as it was written.
-    pub fn open(image: Bytes, overseer: &mut impl Overseer) -> Result<Self, ImageError> {
-        let loaded = checkpoint::load_noting(image.clone(), |bytes| overseer.on_read(bytes))?;
-        Ok(Self { image, loaded })
+    pub fn open(db: Bytes, observer: &mut impl RestoreObserver) -> Result<Self, DatabaseError> {
+        let loaded = checkpoint::load_with_progress(db.clone(), |bytes| observer.on_read(bytes))?;
+        Ok(Self { image: db, loaded })
     }
 
     /// The last revision that has a row. It takes a walk over all of them.
-    pub fn revision(&self) -> Result<Revision, ImageError> {
+    pub fn revision(&self) -> Result<Revision, DatabaseError> {
         let mut revision = 0;
         for row in checkpoint::load(self.image.clone())?.rows {
             revision = row?.main;
@@ -201,13 +202,16 @@ impl Backup {
     }
 
     /// The revision at which a member restored from the backup starts. Scans all rows.
-    pub fn store_revision(&self, overseer: &mut impl Overseer) -> Result<Revision, ImageError> {
+    pub fn store_revision(
+        &self,
+        observer: &mut impl RestoreObserver,
+    ) -> Result<Revision, DatabaseError> {
         // An empty store is at revision 1, and a compaction may have removed the newest rows.
         let compacted = self.loaded.contents.scheduled_compact;
         let mut revision = compacted.unwrap_or_default().0.max(1);
         for row in checkpoint::load_unchecked(self.image.clone())?.rows {
             let row = row?;
-            overseer.on_read(row.key_value.len());
+            observer.on_read(row.key_value.len());
             revision = revision.max(row.main);
         }
         Ok(Revision(revision))
@@ -222,11 +226,11 @@ impl Backup {
     pub fn restore<D: Disk + Clone>(
         self,
         disk: D,
-        plan: &Plan,
-        overseer: &mut impl Overseer,
+        plan: &RestorePlan,
+        observer: &mut impl RestoreObserver,
     ) -> Result<(), OfflineError> {
         let Loaded { contents, rows } = self.loaded;
-        begin_cluster(disk, contents, rows, plan, overseer)
+        write_new_cluster(disk, contents, rows, plan, observer)
     }
 }
 
@@ -245,12 +249,12 @@ fn fingerprint(contents: &Contents, revision: Revision) -> u64 {
 }
 
 /// Writes the data directory of a new cluster that begins with these data.
-fn begin_cluster<D: Disk + Clone, E: Into<OfflineError>>(
+fn write_new_cluster<D: Disk + Clone, E: Into<OfflineError>>(
     mut disk: D,
     mut contents: Contents,
     rows: impl Iterator<Item = Result<Row, E>>,
-    plan: &Plan,
-    overseer: &mut impl Overseer,
+    plan: &RestorePlan,
+    observer: &mut impl RestoreObserver,
 ) -> Result<(), OfflineError> {
     assert!(!plan.members.is_empty(), "a cluster has members");
     let mut members = plan.members.clone();
@@ -268,7 +272,7 @@ fn begin_cluster<D: Disk + Clone, E: Into<OfflineError>>(
         contents.scheduled_compact = plan.bumped;
     }
     // A row without a key: it does nothing but carry the revision.
-    let mark = plan.bumped.map(|Revision(main)| {
+    let revision_marker = plan.bumped.map(|Revision(main)| {
         Ok(Row {
             main,
             sub: 0,
@@ -278,24 +282,24 @@ fn begin_cluster<D: Disk + Clone, E: Into<OfflineError>>(
     });
     let check = |row: Result<Row, E>| -> Result<Row, OfflineError> {
         let row = row.map_err(Into::into)?;
-        overseer.on_read(row.key_value.len());
+        observer.on_read(row.key_value.len());
         if !mvcc::is_key_value(&row.key_value) {
-            return Err(no_message(&row).into());
+            return Err(invalid_row_error(&row).into());
         }
         Ok(row)
     };
-    let rows = rows.map(check).chain(mark);
+    let rows = rows.map(check).chain(revision_marker);
     checkpoint::write_checkpoint(&mut disk, &contents, rows)?;
-    if !overseer.may_end() {
+    if !observer.may_end() {
         return Err(OfflineError::Refused);
     }
-    begin_log(disk, plan, &members, contents.conf_state)
+    write_initial_wal(disk, plan, &members, contents.conf_state)
 }
 
 /// The log of a cluster that begins behind the conf changes that add its members.
-fn begin_log<D: Disk + Clone>(
+fn write_initial_wal<D: Disk + Clone>(
     mut disk: D,
-    plan: &Plan,
+    plan: &RestorePlan,
     members: &[MemberRecord],
     conf_state: ConfState,
 ) -> Result<(), OfflineError> {
@@ -303,15 +307,15 @@ fn begin_log<D: Disk + Clone>(
     let (parent, _) = directory.rsplit_once('/').unwrap_or_default();
     disk.make_directory(directory)?;
     // Inside the WAL directory, which may be a mount point and so cannot be renamed.
-    let aside = wal::Options {
+    let staging = wal::Options {
         directory: format!("{directory}/{WAL_STAGING}"),
         ..plan.log.clone()
     };
     // An interrupted recovery may have left some.
-    for name in disk.list(&aside.directory)? {
-        disk.remove(&format!("{}/{name}", aside.directory))?;
+    for name in disk.list(&staging.directory)? {
+        disk.remove(&format!("{}/{name}", staging.directory))?;
     }
-    let mut log = Wal::create(disk.clone(), aside.clone(), plan.own)?;
+    let mut log = Wal::create(disk.clone(), staging.clone(), plan.own)?;
     let changes: Vec<_> = members.iter().map(bootstrap_change).collect();
     let entries = apply::bootstrap_entries(&changes);
     let commit = entries.len() as u64;
@@ -341,13 +345,13 @@ fn begin_log<D: Disk + Clone>(
     log.sync()?;
     drop(log);
     // Newest first: the segment with the snapshot record is the one that makes the WAL valid.
-    for name in disk.list(&aside.directory)?.iter().rev() {
-        let staged = format!("{}/{name}", aside.directory);
+    for name in disk.list(&staging.directory)?.iter().rev() {
+        let staged = format!("{}/{name}", staging.directory);
         disk.rename(&staged, &format!("{directory}/{name}"))?;
         disk.sync_directory(directory)?;
     }
-    disk.sync_directory(&aside.directory)?;
-    disk.remove(&aside.directory)?;
+    disk.sync_directory(&staging.directory)?;
+    disk.remove(&staging.directory)?;
     Ok(disk.sync_directory(parent)?)
 }
 
@@ -367,7 +371,7 @@ pub fn defragment<D: Disk>(disk: &mut D) -> Result<Defragmented, OfflineError> {
 
 /// What an image says of its own form.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Form {
+pub struct StorageFormat {
     /// `storageVersion`; etcd has it since 3.6.
     pub storage_version: Option<String>,
     /// Whether it says the term of the last entry, as etcd does since 3.5.
@@ -375,10 +379,10 @@ pub struct Form {
 }
 
 /// The form of the directory's image, which need not be one that a member would start on.
-pub fn form<D: Disk>(disk: &mut D) -> Result<Form, OfflineError> {
-    let image = Image::open(disk.open(DATABASE)?.read()?)?;
-    let mut meta = meta(&image)?;
-    Ok(Form {
+pub fn storage_format<D: Disk>(disk: &mut D) -> Result<StorageFormat, OfflineError> {
+    let db = Database::open(disk.open(DATABASE)?.read()?)?;
+    let mut meta = meta(&db)?;
+    Ok(StorageFormat {
         has_term: meta
             .remove(TERM)
             .is_some_and(|term| term.iter().any(|byte| *byte != 0)),
@@ -411,8 +415,10 @@ pub fn reconcile_membership<D: Disk + Clone>(
     disk: &mut D,
     log: &wal::Options,
 ) -> Result<Option<Reconciliation>, OfflineError> {
-    let passed = replica::preflight(disk, log)?;
-    let Some(reconciled) = passed.and_then(|passed| passed.reconciled) else {
+    let preflight_result = replica::preflight(disk, log)?;
+    let Some(reconciled) =
+        preflight_result.and_then(|preflight_result| preflight_result.reconciled)
+    else {
         return Ok(None);
     };
     if reconciled.report.is_file_stale {
@@ -440,14 +446,14 @@ fn rewrite<D: Disk>(
 ) -> Result<Defragmented, OfflineError> {
     let old = disk.open(DATABASE)?;
     let before = old.length();
-    let image = Image::open(old.read()?)?;
-    image.check_seal()?;
-    image.check()?;
-    let mut meta = meta(&image)?;
+    let db = Database::open(old.read()?)?;
+    db.verify_checksum()?;
+    db.check()?;
+    let mut meta = meta(&db)?;
     change_meta(&mut meta);
     let next = format!("{DATABASE}.tmp");
     let after = remove_on_error(disk, &next, |disk| {
-        copy_buckets(&image, &meta, disk.create(&next, 0)?)
+        copy_buckets(&db, &meta, disk.create(&next, 0)?)
     })?;
     drop(old);
     disk.rename(&next, DATABASE)?;
@@ -457,12 +463,12 @@ fn rewrite<D: Disk>(
 
 /// Durably writes `image` to `file`, with `meta` in place of its `meta` bucket. Returns the length.
 fn copy_buckets(
-    image: &Image,
+    db: &Database,
     meta: &BTreeMap<Bytes, Bytes>,
     file: impl DiskFile,
 ) -> Result<u64, OfflineError> {
     let mut writer = Writer::new(file)?;
-    for bucket in buckets(image)? {
+    for bucket in buckets(db)? {
         let bucket = bucket?;
         writer.bucket(bucket.name())?;
         if bucket.name() == META {
@@ -481,16 +487,18 @@ fn copy_buckets(
     Ok(written.bytes)
 }
 
-fn meta(image: &Image) -> Result<BTreeMap<Bytes, Bytes>, ImageError> {
-    match image.bucket(META)? {
+fn meta(db: &Database) -> Result<BTreeMap<Bytes, Bytes>, DatabaseError> {
+    match db.bucket(META)? {
         Some(bucket) => pairs(&bucket)?.collect(),
         None => Ok(BTreeMap::new()),
     }
 }
 
-fn buckets(image: &Image) -> Result<impl Iterator<Item = Result<Bucket, ImageError>>, ImageError> {
-    let root = image.root();
-    Ok(image.root().items()?.map(move |item| match item? {
+fn buckets(
+    db: &Database,
+) -> Result<impl Iterator<Item = Result<Bucket, DatabaseError>>, DatabaseError> {
+    let root = db.root();
+    Ok(db.root().items()?.map(move |item| match item? {
         Item::Bucket(bucket) => Ok(bucket),
         Item::Pair { key, .. } => {
             Err(root.damaged(format!("\"{}\" is not a bucket", key.escape_ascii())))
@@ -500,7 +508,7 @@ fn buckets(image: &Image) -> Result<impl Iterator<Item = Result<Bucket, ImageErr
 
 fn pairs(
     bucket: &Bucket,
-) -> Result<impl Iterator<Item = Result<(Bytes, Bytes), ImageError>>, ImageError> {
+) -> Result<impl Iterator<Item = Result<(Bytes, Bytes), DatabaseError>>, DatabaseError> {
     let outer = bucket.clone();
     Ok(bucket.items()?.map(move |item| match item? {
         Item::Pair { key, value } => Ok((key, value)),
@@ -509,13 +517,13 @@ fn pairs(
 }
 
 /// The key of a row; empty for the row that only carries a revision.
-fn name_of(row: &Row) -> Result<Bytes, ImageError> {
+fn key_of(row: &Row) -> Result<Bytes, DatabaseError> {
     let decoded: Result<KeyValue, _> = prost::Message::decode(row.key_value.clone());
-    Ok(decoded.map_err(|_| no_message(row))?.key)
+    Ok(decoded.map_err(|_| invalid_row_error(row))?.key)
 }
 
-fn no_message(row: &Row) -> ImageError {
-    ImageError::Record {
+fn invalid_row_error(row: &Row) -> DatabaseError {
+    DatabaseError::Record {
         bucket: "key",
         key: format!("{}/{}", row.main, row.sub),
         problem: "the value is not a valid KeyValue message".to_owned(),

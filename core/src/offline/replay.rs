@@ -4,8 +4,8 @@ use bytes::Bytes;
 use prost::Message as _;
 use quorate_proto::raftpb::{ConfChange, Entry, EntryType};
 
-use super::{OfflineError, Overseer, Plan, begin_cluster};
-use crate::apply::kv::Answer;
+use super::{OfflineError, RestoreObserver, RestorePlan, write_new_cluster};
+use crate::apply::kv::ResponseMode;
 use crate::apply::{self, ApplyError, State, entry};
 use crate::checkpoint::{CheckpointError, MemberRecord};
 use crate::disk::{Content, Disk};
@@ -30,18 +30,18 @@ impl Replay {
     /// # Errors
     /// If the image is damaged.
     pub fn begin(
-        image: Option<Content>,
+        checkpoint: Option<Content>,
         lease: lease::Config,
         learners_max: usize,
     ) -> Result<Self, OfflineError> {
-        let state = match image {
-            Some(image) => apply::state_of(image, lease)?,
+        let state = match checkpoint {
+            Some(checkpoint) => apply::load_state(checkpoint, lease)?,
             None => State::new(Lessor::new(lease)),
         };
-        Ok(Self::of(state, learners_max))
+        Ok(Self::from_state(state, learners_max))
     }
 
-    pub(super) fn of(state: State, learners_max: usize) -> Self {
+    pub(super) fn from_state(state: State, learners_max: usize) -> Self {
         Self {
             state,
             learners_max,
@@ -112,14 +112,15 @@ impl Replay {
             Ok(EntryType::EntryNormal) if entry.payload().is_empty() => {}
             Ok(EntryType::EntryNormal) => {
                 let payload = Bytes::copy_from_slice(&entry.payload());
-                let request = entry::read(payload)
-                    .map_err(|error| entry::stuck(entry.index, entry::not_a_request(&error)))?;
+                let request = entry::read(payload).map_err(|error| {
+                    entry::apply_error(entry.index, entry::not_a_request(&error))
+                })?;
                 if let Some(request) = request {
-                    let unwanted = Answer::Unwanted;
+                    let response_mode = ResponseMode::Unwanted;
                     // What was refused then is refused now.
                     let _ = self
                         .state
-                        .apply(Time::default(), NO_QUOTA, &request, unwanted)?;
+                        .apply(Time::default(), NO_QUOTA, &request, response_mode)?;
                     self.state.auth.take_token_changes();
                 } else {
                     self.state.apply_v2(&entry.payload());
@@ -170,8 +171,8 @@ impl Replay {
     pub fn restore<D: Disk + Clone>(
         self,
         disk: D,
-        plan: &Plan,
-        overseer: &mut impl Overseer,
+        plan: &RestorePlan,
+        observer: &mut impl RestoreObserver,
     ) -> Result<(), OfflineError> {
         let job = self.state.checkpoint();
         let rows = job.rows().map(|row| {
@@ -180,6 +181,6 @@ impl Replay {
                 CheckpointError::Superseded => unreachable!("nobody else has the store"),
             })
         });
-        begin_cluster(disk, job.contents().clone(), rows, plan, overseer)
+        write_new_cluster(disk, job.contents().clone(), rows, plan, observer)
     }
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use quorate_proto::raftpb::{Entry, EntryType};
 
-use super::{OfflineError, Overseer, Plan, Replay};
+use super::{OfflineError, Replay, RestoreObserver, RestorePlan};
 use crate::checkpoint::{Job, MemberRecord};
 use crate::disk::Disk;
 use crate::lease;
@@ -17,7 +17,7 @@ use crate::wal::{self, Metadata};
 
 /// What the disk of a member holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Holding {
+pub struct DiskSummary {
     /// The member and its cluster.
     pub own: Metadata,
     /// The last term that it has taken part in.
@@ -37,7 +37,7 @@ pub struct Holding {
 /// A member that does not run, with all that it knows.
 #[derive(Debug)]
 pub struct Survivor {
-    holding: Holding,
+    summary: DiskSummary,
     own: MemberRecord,
     others: Vec<MemberRecord>,
     replay: Replay,
@@ -55,7 +55,7 @@ impl Survivor {
         log: wal::Options,
         lease: lease::Config,
         learners_max: usize,
-        mut wanted: impl FnMut(&Replay, &Entry) -> bool,
+        mut should_apply: impl FnMut(&Replay, &Entry) -> bool,
     ) -> Result<Self, OfflineError> {
         let Opened::Ready(found) = replica::open(disk, log)? else {
             return Err(OfflineError::NoMember);
@@ -63,12 +63,12 @@ impl Survivor {
         let own = found.replica.metadata();
         let (recovered, _) = found.recover(lease)?;
         let (hard_state, entries, state) = recovered.into_parts();
-        let mut replay = Replay::of(state, learners_max);
+        let mut replay = Replay::from_state(state, learners_max);
         let record = |replay: &Replay| replay.state.membership.member(own.member).cloned();
         let mut latest = record(&replay);
         let mut others: BTreeMap<MemberId, MemberRecord> = BTreeMap::new();
         for entry in &entries {
-            if !wanted(&replay, entry) {
+            if !should_apply(&replay, entry) {
                 break;
             }
             if entry.index > hard_state.commit && entry.kind() == Ok(EntryType::EntryConfChange) {
@@ -85,7 +85,7 @@ impl Survivor {
         let Some(record) = latest else {
             return Err(OfflineError::NotAMember(own.member));
         };
-        let holding = Holding {
+        let summary = DiskSummary {
             own,
             term: Term(hard_state.term),
             committed: Index(hard_state.commit),
@@ -97,7 +97,7 @@ impl Survivor {
         others.extend(replay.members().into_iter().map(|it| (it.id, it)));
         others.remove(&own.member);
         Ok(Self {
-            holding,
+            summary,
             own: record,
             others: others.into_values().collect(),
             replay,
@@ -105,12 +105,12 @@ impl Survivor {
     }
 
     /// What the disk holds.
-    pub fn holding(&self) -> &Holding {
-        &self.holding
+    pub fn summary(&self) -> &DiskSummary {
+        &self.summary
     }
 
     /// What a backup of it would hold.
-    pub fn image(&self) -> Job {
+    pub fn checkpoint(&self) -> Job {
         self.replay.state.checkpoint()
     }
 
@@ -135,16 +135,16 @@ impl Survivor {
     pub fn restore<D: Disk + Clone>(
         self,
         disk: D,
-        plan: &Plan,
-        overseer: &mut impl Overseer,
+        plan: &RestorePlan,
+        observer: &mut impl RestoreObserver,
     ) -> Result<(), OfflineError> {
-        let old = &self.holding;
+        let old = &self.summary;
         assert_ne!(plan.own.cluster, old.own.cluster, "another cluster");
         let is_known = |id| old.members.iter().any(|member| member.id == id);
         assert!(
             plan.members.iter().all(|member| !is_known(member.id)),
             "other members"
         );
-        self.replay.restore(disk, plan, overseer)
+        self.replay.restore(disk, plan, observer)
     }
 }

@@ -17,13 +17,13 @@ use crate::types::{Index, MemberId};
 
 /// Leadership moves by itself at most once in so many election timeouts, and not before the others' disks have been
 /// watched for as long.
-const HANDOVER_ELECTIONS: u64 = 30;
+const TRANSFER_COOLDOWN_TIMEOUTS: u64 = 30;
 /// So many election timeouts lie between two changes of the members.
-const CHANGE_ELECTIONS: u64 = 2;
+const CHANGE_COOLDOWN_TIMEOUTS: u64 = 2;
 /// A member is not taken for gone before so many election timeouts: a leader that stood still makes up one of them.
-const GONE_ELECTIONS_MIN: u64 = 3;
+const DEAD_TIMEOUTS_MIN: u64 = 3;
 /// A successor's disk was at least so many times as fast.
-const TIMES_FASTER: u64 = 2;
+const SPEEDUP_MIN: u64 = 2;
 
 /// What a leader may do by itself, and after which time; zero is never.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -58,7 +58,7 @@ pub struct Decision {
 
 /// A member as the leader's log and links show it.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Shown {
+pub(crate) struct MemberSample {
     pub(crate) id: MemberId,
     pub(crate) is_voter: bool,
     /// Whether it has ever made itself known.
@@ -69,17 +69,17 @@ pub(crate) struct Shown {
 
 /// What is known of a member, in ticks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Known {
+struct MemberHealth {
     is_voter: bool,
     is_started: bool,
     /// Since it was heard of.
-    silent: u64,
+    silent_ticks: u64,
     /// How long the oldest entry that it has not stored has been waiting for it.
-    behind: u64,
+    lag_ticks: u64,
     /// How long it has been healthy without a break.
-    healthy: u64,
+    healthy_ticks: u64,
     /// The longest `behind` in this stretch of time and in the one before.
-    slowest: [u64; 2],
+    peak_lag: [u64; 2],
 }
 
 /// The policies in ticks.
@@ -87,25 +87,25 @@ struct Known {
 struct Limits {
     promote: Option<u64>,
     replace: Option<u64>,
-    leave: Option<u64>,
+    transfer: Option<u64>,
     election: u64,
 }
 
 /// What a leader has seen since it leads.
 #[derive(Debug)]
-pub(crate) struct Watch {
+pub(crate) struct PolicyMonitor {
     me: MemberId,
     tick: Duration,
     limits: Limits,
-    members: BTreeMap<MemberId, Known>,
+    members: BTreeMap<MemberId, MemberHealth>,
     /// The end of the log at past ticks, the newest last.
-    log: VecDeque<Index>,
+    last_index_history: VecDeque<Index>,
     /// Ticks since this leadership began, and since its last step.
-    led: u64,
-    rested: u64,
+    leader_ticks: u64,
+    ticks_since_step: u64,
 }
 
-impl Watch {
+impl PolicyMonitor {
     /// `None` if nothing is to be done by itself.
     pub(crate) fn new(
         policies: Policies,
@@ -118,141 +118,155 @@ impl Watch {
             (!time.is_zero()).then(|| u64::try_from(ticks).unwrap_or(u64::MAX))
         };
         let election = u64::from(election_ticks);
-        let gone = ticks(policies.replace_members_after);
+        let dead = ticks(policies.replace_members_after);
         let limits = Limits {
             promote: ticks(policies.promote_learners_after),
-            replace: gone.map(|gone| gone.max(GONE_ELECTIONS_MIN * election)),
-            leave: ticks(policies.leave_slow_disk_after),
+            replace: dead.map(|dead| dead.max(DEAD_TIMEOUTS_MIN * election)),
+            transfer: ticks(policies.leave_slow_disk_after),
             election,
         };
-        let is_on = limits.promote.or(limits.replace).or(limits.leave).is_some();
+        let is_on = limits
+            .promote
+            .or(limits.replace)
+            .or(limits.transfer)
+            .is_some();
         is_on.then(|| Self {
             me,
             tick,
             limits,
             members: BTreeMap::new(),
-            log: VecDeque::new(),
-            led: 0,
-            rested: 0,
+            last_index_history: VecDeque::new(),
+            leader_ticks: 0,
+            ticks_since_step: 0,
         })
     }
 
     /// This member does not lead: what it knew is void.
-    pub(crate) fn forget(&mut self) {
+    pub(crate) fn reset(&mut self) {
         self.members.clear();
-        self.log.clear();
-        (self.led, self.rested) = (0, 0);
+        self.last_index_history.clear();
+        (self.leader_ticks, self.ticks_since_step) = (0, 0);
     }
 
     /// A message of another member came.
     pub(crate) fn on_message(&mut self, from: MemberId) {
-        if let Some(known) = self.members.get_mut(&from) {
-            known.silent = 0;
+        if let Some(health) = self.members.get_mut(&from) {
+            health.silent_ticks = 0;
         }
     }
 
     /// Another tick as leader, whose log ends at `last`.
-    pub(crate) fn on_tick(&mut self, last: Index, members: &[Shown]) {
+    pub(crate) fn on_tick(&mut self, last: Index, members: &[MemberSample]) {
         let Limits {
-            election, leave, ..
+            election, transfer, ..
         } = self.limits;
-        self.led += 1;
-        self.rested += 1;
-        self.log.push_back(last);
+        self.leader_ticks += 1;
+        self.ticks_since_step += 1;
+        self.last_index_history.push_back(last);
         // Nobody asks how much longer an entry has been waiting.
-        let window = (2 * election).max(leave.unwrap_or(0).saturating_mul(TIMES_FASTER));
-        while self.log.len() as u64 > window.saturating_add(2) {
-            self.log.pop_front();
+        let window = (2 * election).max(transfer.unwrap_or(0).saturating_mul(SPEEDUP_MIN));
+        while self.last_index_history.len() as u64 > window.saturating_add(2) {
+            self.last_index_history.pop_front();
         }
         self.members
-            .retain(|id, _| members.iter().any(|shown| shown.id == *id));
-        let is_new_stretch = self.led.is_multiple_of(HANDOVER_ELECTIONS * election);
-        for shown in members {
-            let stored = self.log.partition_point(|end| *end <= shown.matched);
-            let behind = (self.log.len() - stored).saturating_sub(1) as u64;
-            let known = self.members.entry(shown.id).or_default();
-            known.is_voter = shown.is_voter;
-            known.is_started = shown.is_started;
-            known.silent += u64::from(shown.id != self.me);
-            known.behind = behind;
+            .retain(|id, _| members.iter().any(|sample| sample.id == *id));
+        let is_new_period = self
+            .leader_ticks
+            .is_multiple_of(TRANSFER_COOLDOWN_TIMEOUTS * election);
+        for sample in members {
+            let stored = self
+                .last_index_history
+                .partition_point(|end| *end <= sample.matched);
+            let lag_ticks = (self.last_index_history.len() - stored).saturating_sub(1) as u64;
+            let health = self.members.entry(sample.id).or_default();
+            health.is_voter = sample.is_voter;
+            health.is_started = sample.is_started;
+            health.silent_ticks += u64::from(sample.id != self.me);
+            health.lag_ticks = lag_ticks;
             // One that has not begun yet has kept up with nothing.
-            known.healthy = if known.is_started && known.is_healthy(election) {
-                known.healthy + 1
+            health.healthy_ticks = if health.is_started && health.is_healthy(election) {
+                health.healthy_ticks + 1
             } else {
                 0
             };
-            if is_new_stretch {
-                known.slowest = [0, known.slowest[0]];
+            if is_new_period {
+                health.peak_lag = [0, health.peak_lag[0]];
             }
-            known.slowest[0] = known.slowest[0].max(behind);
+            health.peak_lag[0] = health.peak_lag[0].max(lag_ticks);
         }
     }
 
     /// What is to be done now, if anything.
     pub(crate) fn decide(&self) -> Option<Decision> {
         let step = self.successor().map(Step::HandOver);
-        let step = step.or_else(|| self.change())?;
+        let step = step.or_else(|| self.membership_change())?;
         let reason = self.reason(step);
         Some(Decision { step, reason })
     }
 
     /// A step is taken: the next one comes when its effects can be seen.
     pub(crate) fn on_step(&mut self) {
-        self.rested = 0;
+        self.ticks_since_step = 0;
     }
 
     /// Who should lead instead, since an entry waits for this member's disk.
     fn successor(&self) -> Option<MemberId> {
-        let (leave, election) = (self.limits.leave?, self.limits.election);
-        let rest = HANDOVER_ELECTIONS * election;
+        let (transfer, election) = (self.limits.transfer?, self.limits.election);
+        let cooldown = TRANSFER_COOLDOWN_TIMEOUTS * election;
         let own = self.members.get(&self.me)?;
-        if own.behind < leave || self.led < rest || self.rested < rest {
+        if own.lag_ticks < transfer
+            || self.leader_ticks < cooldown
+            || self.ticks_since_step < cooldown
+        {
             return None;
         }
         let others = self.members.iter().filter(|(id, _)| **id != self.me);
-        let fit = others.filter(|(_, known)| {
-            known.is_voter
-                && known.is_healthy(election)
-                && known.slowest() * TIMES_FASTER <= own.behind
+        let candidates = others.filter(|(_, health)| {
+            health.is_voter
+                && health.is_healthy(election)
+                && health.peak_lag() * SPEEDUP_MIN <= own.lag_ticks
         });
-        let best = fit.min_by_key(|(id, known)| (known.slowest(), **id));
+        let best = candidates.min_by_key(|(id, health)| (health.peak_lag(), **id));
         best.map(|(id, _)| *id)
     }
 
     /// The next change of the members: a voter that is gone makes an even number odd when it leaves, and an odd one even
     /// when a learner comes first. So there are never fewer that work than before.
-    fn change(&self) -> Option<Step> {
+    fn membership_change(&self) -> Option<Step> {
         let election = self.limits.election;
-        if self.rested < CHANGE_ELECTIONS * election {
+        if self.ticks_since_step < CHANGE_COOLDOWN_TIMEOUTS * election {
             return None;
         }
-        let voters = self.members.iter().filter(|(_, known)| known.is_voter);
-        let (healthy, others): (Vec<_>, Vec<_>) =
-            voters.partition(|(_, known)| known.is_healthy(election));
-        let count = healthy.len() + others.len();
-        let is_gone = |known: &Known| {
+        let voters = self.members.iter().filter(|(_, health)| health.is_voter);
+        let (healthy, unhealthy): (Vec<_>, Vec<_>) =
+            voters.partition(|(_, health)| health.is_healthy(election));
+        let count = healthy.len() + unhealthy.len();
+        let is_dead = |health: &MemberHealth| {
             self.limits
                 .replace
-                .is_some_and(|limit| known.silent >= limit)
+                .is_some_and(|limit| health.silent_ticks >= limit)
         };
-        if !others.iter().all(|(_, known)| is_gone(known)) {
+        if !unhealthy.iter().all(|(_, health)| is_dead(health)) {
             return None;
         }
         // Who has been away for the longest is the least likely to come back.
-        let gone = others.iter().max_by_key(|(id, known)| (known.silent, *id));
+        let dead = unhealthy
+            .iter()
+            .max_by_key(|(id, health)| (health.silent_ticks, *id));
         if count.is_multiple_of(2)
-            && let Some((gone, _)) = gone
+            && let Some((dead, _)) = dead
         {
             let has_margin = healthy.len() > quorum(count - 1);
-            return has_margin.then_some(Step::Remove(**gone));
+            return has_margin.then_some(Step::Remove(**dead));
         }
-        let wait = if others.is_empty() {
+        let wait = if unhealthy.is_empty() {
             self.limits.promote?
         } else {
-            CHANGE_ELECTIONS * election
+            CHANGE_COOLDOWN_TIMEOUTS * election
         };
-        let learners = self.members.iter().filter(|(_, known)| !known.is_voter);
-        let mut ready = learners.filter(|(_, known)| known.is_started && known.healthy >= wait);
+        let learners = self.members.iter().filter(|(_, health)| !health.is_voter);
+        let mut ready =
+            learners.filter(|(_, health)| health.is_started && health.healthy_ticks >= wait);
         let (learner, _) = ready.next()?;
         (healthy.len() + 1 >= quorum(count + 1)).then_some(Step::Promote(*learner))
     }
@@ -262,44 +276,44 @@ impl Watch {
             let time = self.tick * u32::try_from(ticks).unwrap_or(u32::MAX);
             format!("{:.1} s", time.as_secs_f64())
         };
-        let known = |id: MemberId| self.members.get(&id).copied().unwrap_or_default();
+        let health = |id: MemberId| self.members.get(&id).copied().unwrap_or_default();
         match step {
             Step::Promote(id) => {
-                let voters = self.members.values().filter(|known| known.is_voter);
-                let gone = voters.map(|known| known.silent).max().unwrap_or(0);
-                let kept_up = format!(
+                let voters = self.members.values().filter(|health| health.is_voter);
+                let dead = voters.map(|health| health.silent_ticks).max().unwrap_or(0);
+                let in_sync = format!(
                     "the learner has been in sync for {}",
-                    time(known(id).healthy)
+                    time(health(id).healthy_ticks)
                 );
-                match gone >= self.limits.election {
+                match dead >= self.limits.election {
                     true => format!(
-                        "{kept_up}, and a voter has been unreachable for {}",
-                        time(gone)
+                        "{in_sync}, and a voter has been unreachable for {}",
+                        time(dead)
                     ),
-                    false => kept_up,
+                    false => in_sync,
                 }
             }
             Step::Remove(id) => format!(
                 "the member has been unreachable for {}, and removing it lowers the quorum size",
-                time(known(id).silent)
+                time(health(id).silent_ticks)
             ),
             Step::HandOver(id) => format!(
                 "an entry has waited {} for this leader's disk; the chosen follower recently \
                  lagged by at most {}",
-                time(known(self.me).behind),
-                time(known(id).slowest())
+                time(health(self.me).lag_ticks),
+                time(health(id).peak_lag())
             ),
         }
     }
 }
 
-impl Known {
+impl MemberHealth {
     fn is_healthy(&self, election: u64) -> bool {
-        self.silent < election && self.behind < election
+        self.silent_ticks < election && self.lag_ticks < election
     }
 
-    fn slowest(&self) -> u64 {
-        self.slowest[0].max(self.slowest[1])
+    fn peak_lag(&self) -> u64 {
+        self.peak_lag[0].max(self.peak_lag[1])
     }
 }
 

@@ -4,47 +4,48 @@ use super::*;
 
 const TICK: Duration = Duration::from_millis(100);
 const ELECTION: u32 = 10;
-const REST: u64 = HANDOVER_ELECTIONS * ELECTION as u64;
+const COOLDOWN: u64 = TRANSFER_COOLDOWN_TIMEOUTS * ELECTION as u64;
 
 /// A leader, member 1, to whose log each tick adds an entry.
 struct Leader {
-    watch: Watch,
+    monitor: PolicyMonitor,
     last: u64,
     /// Voters, and what they do.
-    members: BTreeMap<u64, Doing>,
-    taken: Vec<Step>,
+    members: BTreeMap<u64, Behavior>,
+    steps: Vec<Step>,
 }
 
 #[derive(Clone, Copy)]
-struct Doing {
+struct Behavior {
     is_voter: bool,
     is_silent: bool,
     /// Entries that it has not stored yet.
-    lacks: u64,
+    missing_entries: u64,
 }
 
-const FINE: Doing = Doing {
+const HEALTHY: Behavior = Behavior {
     is_voter: true,
     is_silent: false,
-    lacks: 0,
+    missing_entries: 0,
 };
-const LEARNS: Doing = Doing {
+const LEARNER: Behavior = Behavior {
     is_voter: false,
-    ..FINE
+    ..HEALTHY
 };
 
 impl Leader {
     fn new(voters: u64, policies: Policies) -> Self {
         Self {
-            watch: Watch::new(policies, MemberId(1), TICK, ELECTION).expect("a policy is on"),
+            monitor: PolicyMonitor::new(policies, MemberId(1), TICK, ELECTION)
+                .expect("a policy is on"),
             last: 1000,
-            members: (1..=voters).map(|id| (id, FINE)).collect(),
-            taken: Vec::new(),
+            members: (1..=voters).map(|id| (id, HEALTHY)).collect(),
+            steps: Vec::new(),
         }
     }
 
-    fn set(&mut self, id: u64, doing: Doing) {
-        self.members.insert(id, doing);
+    fn set(&mut self, id: u64, behavior: Behavior) {
+        self.members.insert(id, behavior);
     }
 
     /// So many ticks, in which steps are carried out; gives those steps.
@@ -52,31 +53,35 @@ impl Leader {
         for _ in 0..ticks {
             self.last += 1;
             let members = self.members.iter();
-            let shown: Vec<_> = members
-                .map(|(id, doing)| Shown {
+            let samples: Vec<_> = members
+                .map(|(id, behavior)| MemberSample {
                     id: MemberId(*id),
-                    is_voter: doing.is_voter,
+                    is_voter: behavior.is_voter,
                     is_started: true,
-                    matched: Index(self.last - doing.lacks),
+                    matched: Index(self.last - behavior.missing_entries),
                 })
                 .collect();
-            for (id, _) in self.members.iter().filter(|(_, doing)| !doing.is_silent) {
-                self.watch.on_message(MemberId(*id));
+            for (id, _) in self
+                .members
+                .iter()
+                .filter(|(_, behavior)| !behavior.is_silent)
+            {
+                self.monitor.on_message(MemberId(*id));
             }
-            self.watch.on_tick(Index(self.last), &shown);
-            let Some(Decision { step, reason }) = self.watch.decide() else {
+            self.monitor.on_tick(Index(self.last), &samples);
+            let Some(Decision { step, reason }) = self.monitor.decide() else {
                 continue;
             };
             assert!(!reason.is_empty());
-            self.watch.on_step();
-            self.taken.push(step);
+            self.monitor.on_step();
+            self.steps.push(step);
             match step {
                 Step::Promote(id) => self.members.get_mut(&id.0).expect("known").is_voter = true,
                 Step::Remove(id) => drop(self.members.remove(&id.0)),
                 Step::HandOver(_) => {}
             }
         }
-        std::mem::take(&mut self.taken)
+        std::mem::take(&mut self.steps)
     }
 }
 
@@ -94,7 +99,7 @@ fn replacing() -> Policies {
     }
 }
 
-fn leaving() -> Policies {
+fn transferring() -> Policies {
     Policies {
         leave_slow_disk_after: TICK * 5,
         ..Policies::default()
@@ -102,65 +107,68 @@ fn leaving() -> Policies {
 }
 
 #[test]
-fn without_policies_nothing_is_watched() {
-    assert!(Watch::new(Policies::default(), MemberId(1), TICK, ELECTION).is_none());
+fn no_monitor_is_created_without_policies() {
+    assert!(PolicyMonitor::new(Policies::default(), MemberId(1), TICK, ELECTION).is_none());
 }
 
 #[test]
-fn a_learner_is_promoted_once_it_has_kept_up_for_the_time() {
+fn learner_is_promoted_after_staying_in_sync() {
     let mut leader = Leader::new(3, promoting());
     leader.set(
         4,
-        Doing {
-            lacks: 500,
-            ..LEARNS
+        Behavior {
+            missing_entries: 500,
+            ..LEARNER
         },
     );
     assert_eq!(leader.run(1000), [], "it is behind");
-    leader.set(4, LEARNS);
+    leader.set(4, LEARNER);
     assert_eq!(leader.run(49), []);
     leader.set(
         4,
-        Doing {
+        Behavior {
             is_silent: true,
-            ..LEARNS
+            ..LEARNER
         },
     );
     leader.run(u64::from(ELECTION) + 1);
-    leader.set(4, LEARNS);
+    leader.set(4, LEARNER);
     assert_eq!(leader.run(49), [], "the time begins anew");
     assert_eq!(leader.run(5), [Step::Promote(MemberId(4))]);
 }
 
 #[test]
-fn no_learner_is_promoted_while_a_voter_is_in_trouble() {
+fn no_learner_is_promoted_while_a_voter_is_unhealthy() {
     let mut leader = Leader::new(3, promoting());
-    leader.set(4, LEARNS);
-    for trouble in [
-        Doing {
+    leader.set(4, LEARNER);
+    for unhealthy in [
+        Behavior {
             is_silent: true,
-            ..FINE
+            ..HEALTHY
         },
-        Doing { lacks: 100, ..FINE },
+        Behavior {
+            missing_entries: 100,
+            ..HEALTHY
+        },
     ] {
-        leader.set(2, trouble);
+        leader.set(2, unhealthy);
         leader.run(u64::from(ELECTION));
         assert_eq!(leader.run(2000), []);
     }
 }
 
 #[test]
-fn a_learner_takes_the_place_of_a_voter_that_is_gone() {
+fn learner_replaces_a_dead_voter() {
     let mut leader = Leader::new(3, replacing());
     leader.set(
         2,
-        Doing {
+        Behavior {
             is_silent: true,
-            ..FINE
+            ..HEALTHY
         },
     );
     assert_eq!(leader.run(2000), [], "there is nobody to take its place");
-    leader.set(4, LEARNS);
+    leader.set(4, LEARNER);
     assert_eq!(
         leader.run(100),
         [Step::Promote(MemberId(4)), Step::Remove(MemberId(2))]
@@ -169,37 +177,37 @@ fn a_learner_takes_the_place_of_a_voter_that_is_gone() {
 }
 
 #[test]
-fn a_voter_that_comes_back_in_time_stays() {
+fn voter_that_returns_in_time_is_not_replaced() {
     let mut leader = Leader::new(3, replacing());
-    leader.set(4, LEARNS);
+    leader.set(4, LEARNER);
     for _ in 0..10 {
         leader.set(
             2,
-            Doing {
+            Behavior {
                 is_silent: true,
-                ..FINE
+                ..HEALTHY
             },
         );
         assert_eq!(leader.run(590), []);
-        leader.set(2, FINE);
+        leader.set(2, HEALTHY);
         assert_eq!(leader.run(10), []);
     }
 }
 
 #[test]
-fn nobody_is_removed_without_a_margin_or_while_another_one_is_in_doubt() {
-    let gone = Doing {
+fn removal_requires_a_quorum_margin_and_no_suspect_voter() {
+    let dead = Behavior {
         is_silent: true,
-        ..FINE
+        ..HEALTHY
     };
     let mut leader = Leader::new(4, replacing());
-    leader.set(3, gone);
-    leader.set(4, gone);
+    leader.set(3, dead);
+    leader.set(4, dead);
     assert_eq!(leader.run(5000), [], "two of four are no quorum");
     let mut leader = Leader::new(6, replacing());
-    leader.set(6, gone);
+    leader.set(6, dead);
     leader.run(500);
-    leader.set(5, gone);
+    leader.set(5, dead);
     assert_eq!(leader.run(500), [], "5 may come back");
     let longest = Step::Remove(MemberId(6));
     assert_eq!(leader.run(500), [longest]);
@@ -207,21 +215,43 @@ fn nobody_is_removed_without_a_margin_or_while_another_one_is_in_doubt() {
 }
 
 #[test]
-fn leadership_leaves_a_slow_disk_for_a_faster_one_and_then_rests() {
-    let mut leader = Leader::new(3, leaving());
-    leader.set(1, Doing { lacks: 8, ..FINE });
-    leader.set(2, Doing { lacks: 5, ..FINE });
-    assert_eq!(leader.run(REST - 1), [], "it does not know the others yet");
-    assert_eq!(leader.run(REST), [Step::HandOver(MemberId(3))]);
-    leader.set(3, Doing { lacks: 5, ..FINE });
-    assert_eq!(leader.run(3 * REST), [], "all are slow");
-    leader.watch.forget();
-    leader.set(3, FINE);
-    assert_eq!(leader.run(REST - 1), [], "another leadership");
+fn leadership_moves_to_a_faster_disk_with_a_cooldown() {
+    let mut leader = Leader::new(3, transferring());
+    leader.set(
+        1,
+        Behavior {
+            missing_entries: 8,
+            ..HEALTHY
+        },
+    );
+    leader.set(
+        2,
+        Behavior {
+            missing_entries: 5,
+            ..HEALTHY
+        },
+    );
+    assert_eq!(
+        leader.run(COOLDOWN - 1),
+        [],
+        "it does not know the others yet"
+    );
+    assert_eq!(leader.run(COOLDOWN), [Step::HandOver(MemberId(3))]);
+    leader.set(
+        3,
+        Behavior {
+            missing_entries: 5,
+            ..HEALTHY
+        },
+    );
+    assert_eq!(leader.run(3 * COOLDOWN), [], "all are slow");
+    leader.monitor.reset();
+    leader.set(3, HEALTHY);
+    assert_eq!(leader.run(COOLDOWN - 1), [], "another leadership");
 }
 
 #[test]
-fn a_leader_that_stood_still_takes_nobody_for_gone() {
+fn stalled_leader_does_not_declare_peers_dead() {
     let mut leader = Leader::new(
         4,
         Policies {
@@ -233,16 +263,16 @@ fn a_leader_that_stood_still_takes_nobody_for_gone() {
     for id in 2..=4 {
         leader.set(
             id,
-            Doing {
+            Behavior {
                 is_silent: true,
-                ..FINE
+                ..HEALTHY
             },
         );
     }
     // What it makes up, before the others are heard one after the other.
     assert_eq!(leader.run(u64::from(ELECTION)), []);
     for id in 2..=4 {
-        leader.set(id, FINE);
+        leader.set(id, HEALTHY);
         assert_eq!(leader.run(1), []);
     }
 }

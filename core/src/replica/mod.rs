@@ -16,11 +16,12 @@
 //! A failure is final: after a failed write or sync nothing is known of the files, and every later call returns the same
 //! error. What is written and when a checkpoint is due is decided by the node.
 
+mod checkpoints;
 mod dry_run;
-mod images;
-mod lender;
+mod offload;
 mod open;
 mod preflight;
+pub use crate::compat::replica::*;
 #[cfg(test)]
 mod tests;
 
@@ -29,22 +30,25 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_proto::raftpb::Entry;
 
+pub use checkpoints::{load_received_snapshot, snapshot_to_send, write_checkpoint};
 pub use dry_run::{DryRun, DryRunFile, ReadDisk};
-pub use images::{image_to_send, read_arrived, write_checkpoint};
-pub use lender::Lender;
-pub use open::{Found, OpenError, Opened, ReadAhead, Vacant, open, prepare, read_ahead};
+pub use offload::Offloader;
+pub use open::{
+    EmptyDisk, ExistingData, OpenError, Opened, PreloadedCheckpoint, open, preload_checkpoint,
+    prepare,
+};
 pub(crate) use preflight::preflight;
 
-use crate::apply::reconcile::Base;
+use crate::apply::reconcile::BaseSnapshot;
 use crate::boundary::{Input, Write};
 use crate::checkpoint::Install;
 use crate::disk::{Disk, DiskError, DiskFile as _, remove_on_error};
 use crate::types::{Index, WriteNumber};
-use crate::wal::{Metadata, Options, Purge, SegmentOrder, Wal, WalError};
+use crate::wal::{Metadata, Options, Purge, SegmentRequest, Wal, WalError};
 
 /// Segments that are kept although a checkpoint covers them: a follower that was away for a moment goes on from them. A
 /// restart reads and checks all that is there, so there are few.
-const SEGMENTS_KEPT: usize = 1;
+const EXTRA_SEGMENTS_RETAINED: usize = 1;
 
 /// A request of the node to its disk. The order of requests matters.
 #[derive(Debug)]
@@ -114,14 +118,14 @@ pub struct Replica<D: Disk> {
     metadata: Metadata,
     wal: Wal<D>,
     /// The Raft snapshot that the WAL continued from when it was opened, if recovery needs it.
-    base: Option<Base>,
+    base: Option<BaseSnapshot>,
     batch: Batch,
     /// Old entries to read and images to remove for this batch; empty between batches.
     reads: Vec<(Index, Index, u64)>,
     copies: Vec<(Index, Index, u64)>,
-    unwanted: Vec<Install>,
+    discards: Vec<Install>,
     /// Whether the driver removes what the log does not need any more, and what that is.
-    purges_aside: bool,
+    defers_purges: bool,
     purge: Option<Purge<D::File>>,
     stopwatch: fn() -> Duration,
 }
@@ -136,8 +140,8 @@ impl<D: Disk> Replica<D> {
             batch: Batch::default(),
             reads: Vec::new(),
             copies: Vec::new(),
-            unwanted: Vec::new(),
-            purges_aside: false,
+            discards: Vec::new(),
+            defers_purges: false,
             purge: None,
             stopwatch: || Duration::ZERO,
         }
@@ -166,18 +170,18 @@ impl<D: Disk> Replica<D> {
     pub fn append(&mut self, work: &mut Vec<Work>) -> Result<(), WalError> {
         self.wal.check_failed()?;
         assert!(
-            self.batch.last.is_none() && self.reads.is_empty() && self.unwanted.is_empty(),
+            self.batch.last.is_none() && self.reads.is_empty() && self.discards.is_empty(),
             "one batch is finished before the next one"
         );
         self.batch = Batch::default();
         let appended = self.try_append(work);
-        self.keep_failure(appended)
+        self.latch_failure(appended)
     }
 
     /// The second step: makes the batch durable, adds the answers for the node to `answers`, and purges the log.
-    pub fn finish(&mut self, answers: &mut Vec<Input>) -> Result<(), WalError> {
-        let finished = self.try_finish(answers);
-        self.keep_failure(finished)
+    pub fn finish(&mut self, results: &mut Vec<Input>) -> Result<(), WalError> {
+        let finished = self.try_finish(results);
+        self.latch_failure(finished)
     }
 
     /// The progress of the last batch.
@@ -192,7 +196,7 @@ impl<D: Disk> Replica<D> {
 
     /// The order for the log's next segment, once, when it is time to prepare it. The driver makes it in the background.
     /// Without one the log makes its own when it needs it, and writes wait for that.
-    pub fn needs_segment(&mut self) -> Option<SegmentOrder> {
+    pub fn needs_segment(&mut self) -> Option<SegmentRequest> {
         self.wal.needs_segment()
     }
 
@@ -208,8 +212,8 @@ impl<D: Disk> Replica<D> {
     }
 
     /// From now on segments that are not needed any more are left to the driver: [`Self::take_purge`].
-    pub fn purge_aside(&mut self) {
-        self.purges_aside = true;
+    pub fn defer_purges(&mut self) {
+        self.defers_purges = true;
     }
 
     /// The segments to remove for the last batch, once.
@@ -236,7 +240,7 @@ impl<D: Disk> Replica<D> {
                     last,
                     bytes_max,
                 } => self.reads.push((first, last, bytes_max)),
-                Work::Discard(install) => self.unwanted.push(install),
+                Work::Discard(install) => self.discards.push(install),
                 Work::Copy {
                     first,
                     last,
@@ -244,16 +248,16 @@ impl<D: Disk> Replica<D> {
                 } => self.copies.push((first, last, bytes_max)),
             }
         }
-        let begun = (self.stopwatch)();
+        let started_at = (self.stopwatch)();
         self.wal.flush()?;
-        self.batch.write_took = (self.stopwatch)().saturating_sub(begun);
+        self.batch.write_took = (self.stopwatch)().saturating_sub(started_at);
         Ok(())
     }
 
     fn append_write(&mut self, write: &Write) -> Result<(), WalError> {
         // The log must not speak of an image that is not there.
         if let Some(install) = &write.install {
-            install.carry_out(&mut self.disk)?;
+            install.commit(&mut self.disk)?;
             self.batch.installed.push(install.index());
         }
         self.wal.append(write)?;
@@ -265,20 +269,20 @@ impl<D: Disk> Replica<D> {
         Ok(())
     }
 
-    fn try_finish(&mut self, answers: &mut Vec<Input>) -> Result<(), WalError> {
+    fn try_finish(&mut self, results: &mut Vec<Input>) -> Result<(), WalError> {
         self.wal.check_failed()?;
         if self.batch.must_sync {
-            let begun = (self.stopwatch)();
+            let started_at = (self.stopwatch)();
             self.wal.sync()?;
-            self.batch.sync_took = (self.stopwatch)().saturating_sub(begun);
+            self.batch.sync_took = (self.stopwatch)().saturating_sub(started_at);
         }
-        answers.extend(self.batch.last.take().map(Input::Written));
+        results.extend(self.batch.last.take().map(Input::Written));
         if let Some(index) = self.batch.purge_before {
-            self.batch.purged = if self.purges_aside {
-                let purge = self.wal.leave_before(index, SEGMENTS_KEPT)?;
-                self.purge.insert(purge).left()
+            self.batch.purged = if self.defers_purges {
+                let purge = self.wal.detach_before(index, EXTRA_SEGMENTS_RETAINED)?;
+                self.purge.insert(purge).remaining()
             } else {
-                self.wal.purge_before(index, SEGMENTS_KEPT)?
+                self.wal.purge_before(index, EXTRA_SEGMENTS_RETAINED)?
             };
         }
         if self.reads.is_empty() {
@@ -290,13 +294,13 @@ impl<D: Disk> Replica<D> {
                 .wal
                 .read_entries(first, last, bytes_max)
                 .map(copy_out)?;
-            answers.push(Input::EntriesRead { first, entries });
+            results.push(Input::EntriesRead { first, entries });
         }
         for (first, last, bytes_max) in self.copies.drain(..) {
             let entries = self.wal.read_entries(first, last, bytes_max).map(copy_out);
             self.batch.copied.push(Copied { first, entries });
         }
-        for install in self.unwanted.drain(..) {
+        for install in self.discards.drain(..) {
             if let Err(error) = install.discard(&mut self.disk) {
                 self.batch.left = Some(error);
             }
@@ -304,7 +308,7 @@ impl<D: Disk> Replica<D> {
         Ok(())
     }
 
-    fn keep_failure(&mut self, result: Result<(), WalError>) -> Result<(), WalError> {
+    fn latch_failure(&mut self, result: Result<(), WalError>) -> Result<(), WalError> {
         result.inspect_err(|error| self.wal.fail(error))
     }
 }
@@ -318,7 +322,7 @@ fn copy_out(mut entries: Vec<Entry>) -> Vec<Entry> {
     entries
 }
 
-impl SegmentOrder {
+impl SegmentRequest {
     /// Makes the file: zeros, allocated and durable.
     pub fn make<D: Disk>(&self, disk: &mut D) -> Result<D::File, DiskError> {
         remove_on_error(disk, &self.path, |disk| {

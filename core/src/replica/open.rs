@@ -5,7 +5,7 @@
 
 use super::{Replica, preflight};
 use crate::apply::{self, State};
-use crate::checkpoint::{self, DATABASE, DIRECTORY, SettleError};
+use crate::checkpoint::{self, DATABASE, DIRECTORY, SnapshotRecoveryError};
 use crate::disk::{Content, Disk, DiskError, DiskErrorKind, DiskFile as _};
 use crate::lease;
 use crate::node::{LogContents, RecoverError, Recovered};
@@ -14,21 +14,21 @@ use crate::wal::{self, Metadata, Repair, Wal, WalError};
 /// The state of a member's disk.
 pub enum Opened<D: Disk> {
     /// Nothing: it is to be founded, or joins a cluster.
-    Empty(Vacant<D>),
+    Empty(EmptyDisk<D>),
     /// The power went before the first entries of its log were durable: it is to be founded again, on that log.
-    Begun(Found<D>),
+    Begun(ExistingData<D>),
     /// A member that ran before.
-    Ready(Found<D>),
+    Ready(ExistingData<D>),
 }
 
 /// A place for a new member.
-pub struct Vacant<D: Disk> {
+pub struct EmptyDisk<D: Disk> {
     disk: D,
     log: wal::Options,
 }
 
 /// The data of a member, as they were found.
-pub struct Found<D: Disk> {
+pub struct ExistingData<D: Disk> {
     /// The contents of its log.
     pub log: LogContents,
     /// Its image, if it has written one.
@@ -40,31 +40,31 @@ pub struct Found<D: Disk> {
 }
 
 /// The state that a member's image holds, read before its log.
-pub struct ReadAhead(pub(super) State);
+pub struct PreloadedCheckpoint(pub(super) State);
 
 /// Reads a member's image without its log, so that a driver with threads can read both at the same time. `None` if there is
 /// none, if an image that has arrived may yet take its place, or if it cannot be read: [`Found::recover`] then does so
 /// itself, or says why not.
 ///
 /// `both` is to run two jobs, side by side if it can: the check of the image's seal, and the reading of its rows.
-pub fn read_ahead<D: Disk>(
+pub fn preload_checkpoint<D: Disk>(
     disk: &mut D,
     lease: lease::Config,
-    both: impl FnOnce(&mut (dyn FnMut() + Send), &mut dyn FnMut()),
-) -> Option<ReadAhead> {
-    let is_settled = checkpoint::is_settled(disk).ok()?;
+    join: impl FnOnce(&mut (dyn FnMut() + Send), &mut dyn FnMut()),
+) -> Option<PreloadedCheckpoint> {
+    let is_settled = checkpoint::has_no_pending_snapshot(disk).ok()?;
     // A map for each: both give back the memory of what they have read.
-    let mut checked = read_image(disk).ok()?.filter(|_| is_settled)?;
-    let read = read_image(disk).ok()??;
-    let (mut is_whole, mut state) = (false, None);
+    let mut checked = read_checkpoint(disk).ok()?.filter(|_| is_settled)?;
+    let read = read_checkpoint(disk).ok()??;
+    let (mut is_intact, mut state) = (false, None);
     let mut check = || {
         let bytes = checked.bytes().clone();
-        is_whole = checkpoint::check_seal(bytes, |bytes| checked.on_read(bytes)).is_ok();
+        is_intact = checkpoint::verify_checksum(bytes, |bytes| checked.on_read(bytes)).is_ok();
     };
-    both(&mut check, &mut || {
-        state = apply::unchecked_state_of(read.clone(), lease).ok();
+    join(&mut check, &mut || {
+        state = apply::load_state_unchecked(read.clone(), lease).ok();
     });
-    state.filter(|_| is_whole).map(ReadAhead)
+    state.filter(|_| is_intact).map(PreloadedCheckpoint)
 }
 
 /// Why a member's disk cannot be opened.
@@ -78,7 +78,7 @@ pub enum OpenError {
     Disk(#[from] DiskError),
     /// The remains of a snapshot cannot be sorted out.
     #[error(transparent)]
-    Settle(#[from] SettleError),
+    Settle(#[from] SnapshotRecoveryError),
     /// The log and the image do not make a member.
     #[error(transparent)]
     Recover(#[from] RecoverError),
@@ -92,10 +92,12 @@ pub enum OpenError {
 
 impl OpenError {
     /// Whether the disk failed, as opposed to data that do not make a member.
-    pub fn is_refusal(&self) -> bool {
+    pub fn is_disk_error(&self) -> bool {
         matches!(
             self,
-            Self::Disk(_) | Self::Log(WalError::Disk(_)) | Self::Settle(SettleError::Disk(_))
+            Self::Disk(_)
+                | Self::Log(WalError::Disk(_))
+                | Self::Settle(SnapshotRecoveryError::Disk(_))
         )
     }
 }
@@ -112,12 +114,12 @@ pub fn prepare<D: Disk>(disk: &mut D) -> Result<(), DiskError> {
 pub fn open<D: Disk + Clone>(mut disk: D, log: wal::Options) -> Result<Opened<D>, OpenError> {
     prepare(&mut disk)?;
     if !wal::exists(&disk, &log)? {
-        return match read_image(&mut disk)? {
+        return match read_checkpoint(&mut disk)? {
             Some(_) => Err(OpenError::ImageWithoutLog),
-            None => Ok(Opened::Empty(Vacant { disk, log })),
+            None => Ok(Opened::Empty(EmptyDisk { disk, log })),
         };
     }
-    let base = preflight(&mut disk, &log)?.map(|passed| passed.base);
+    let base = preflight(&mut disk, &log)?.map(|result| result.base);
     let recovered = wal::recover(disk.clone(), log)?;
     let snapshot = recovered.snapshots.last();
     let snapshot = snapshot.expect("recovery finds a snapshot record or fails");
@@ -128,10 +130,10 @@ pub fn open<D: Disk + Clone>(mut disk: D, log: wal::Options) -> Result<Opened<D>
         entries: recovered.entries,
         older: recovered.older,
     };
-    checkpoint::settle(&mut disk, log.snapshot_index)?;
-    let image = read_image(&mut disk)?;
-    let is_unfinished = log.is_unfinished_founding();
-    let found = Found {
+    checkpoint::recover_snapshots(&mut disk, log.snapshot_index)?;
+    let image = read_checkpoint(&mut disk)?;
+    let is_unfinished = log.is_incomplete_bootstrap();
+    let found = ExistingData {
         log,
         image,
         repair: recovered.repair,
@@ -147,7 +149,7 @@ pub fn open<D: Disk + Clone>(mut disk: D, log: wal::Options) -> Result<Opened<D>
     })
 }
 
-impl<D: Disk + Clone> Vacant<D> {
+impl<D: Disk + Clone> EmptyDisk<D> {
     /// Begins the log of a new member.
     pub fn begin(self, metadata: Metadata) -> Result<Replica<D>, WalError> {
         let wal = Wal::create(self.disk.clone(), self.log, metadata)?;
@@ -155,7 +157,7 @@ impl<D: Disk + Clone> Vacant<D> {
     }
 }
 
-impl<D: Disk> Found<D> {
+impl<D: Disk> ExistingData<D> {
     /// The state in which its node begins.
     pub fn recover(mut self, lease: lease::Config) -> Result<(Recovered, Replica<D>), OpenError> {
         let recovered =
@@ -164,13 +166,16 @@ impl<D: Disk> Found<D> {
     }
 
     /// The same with an image that was read before.
-    pub fn recover_after(mut self, ahead: ReadAhead) -> Result<(Recovered, Replica<D>), OpenError> {
-        let recovered = Recovered::from_state(ahead.0, self.log, self.replica.base.take())?;
+    pub fn recover_preloaded(
+        mut self,
+        preloaded: PreloadedCheckpoint,
+    ) -> Result<(Recovered, Replica<D>), OpenError> {
+        let recovered = Recovered::from_state(preloaded.0, self.log, self.replica.base.take())?;
         Ok((recovered, self.replica))
     }
 }
 
-fn read_image<D: Disk>(disk: &mut D) -> Result<Option<Content>, DiskError> {
+fn read_checkpoint<D: Disk>(disk: &mut D) -> Result<Option<Content>, DiskError> {
     read_file(disk, DATABASE)
 }
 

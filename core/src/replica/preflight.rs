@@ -9,10 +9,10 @@ use quorate_proto::read::{ReadError, decode};
 
 use super::dry_run::DryRun;
 use super::open::{OpenError, read_file};
-use crate::apply::reconcile::{Base, Reconciled, Unverified, reconcile};
+use crate::apply::reconcile::{BaseSnapshot, Reconciled, UnverifiedMembership, reconcile};
 use crate::apply::{RecoverError, entry};
 use crate::boundary::SnapshotRecord;
-use crate::checkpoint::{self, Contents, DATABASE, DIRECTORY, ImageError, snap};
+use crate::checkpoint::{self, Contents, DATABASE, DIRECTORY, DatabaseError, snap};
 use crate::disk::{Disk, DiskError};
 use crate::node::LogContents;
 use crate::types::Index;
@@ -21,7 +21,7 @@ use crate::wal;
 /// A directory that passed the check.
 pub(crate) struct Preflight {
     /// The Raft snapshot that its WAL continues from.
-    pub(crate) base: Base,
+    pub(crate) base: BaseSnapshot,
     /// `None` if a received snapshot is about to replace the `db` file, and can be trusted.
     pub(crate) reconciled: Option<Reconciled>,
 }
@@ -35,8 +35,8 @@ pub(crate) fn preflight<D: Disk + Clone>(
     let Some(mut contents) = read_contents(disk, DATABASE)? else {
         return Ok(None);
     };
-    let is_trusted = Unverified::of(&contents).is_none();
-    if (is_trusted && checkpoint::is_settled(disk)?) || !wal::exists(disk, options)? {
+    let is_trusted = UnverifiedMembership::from_contents(&contents).is_none();
+    if (is_trusted && checkpoint::has_no_pending_snapshot(disk)?) || !wal::exists(disk, options)? {
         return Ok(None);
     }
     let recovered = wal::recover(DryRun::new(disk.clone()), options.clone())?;
@@ -49,7 +49,7 @@ pub(crate) fn preflight<D: Disk + Clone>(
         entries: recovered.entries,
         older: recovered.older,
     };
-    if log.is_unfinished_founding() {
+    if log.is_incomplete_bootstrap() {
         return Ok(None);
     }
     if contents.consistent_index < record.index {
@@ -59,7 +59,7 @@ pub(crate) fn preflight<D: Disk + Clone>(
     }
     log.check_against(contents.consistent_index)?;
     let base = read_base(disk, record)?;
-    let Some(stored) = Unverified::of(&contents) else {
+    let Some(stored) = UnverifiedMembership::from_contents(&contents) else {
         let reconciled = None;
         return Ok(Some(Preflight { base, reconciled }));
     };
@@ -81,22 +81,29 @@ fn read_contents<D: Disk>(disk: &mut D, path: &str) -> Result<Option<Contents>, 
     };
     let bytes = file.bytes().clone();
     // A damaged checkpoint must be reported as damaged, not as a conflict or an unknown version.
-    let mut is_damaged = || checkpoint::check_seal(bytes.clone(), |n| file.on_read(n)).is_err();
+    let mut is_damaged =
+        || checkpoint::verify_checksum(bytes.clone(), |n| file.on_read(n)).is_err();
     match checkpoint::load_membership(bytes.clone()) {
-        Ok(contents) if Unverified::of(&contents).is_none() || !is_damaged() => Ok(Some(contents)),
-        Err(error @ ImageError::Version(_)) if !is_damaged() => {
+        Ok(contents)
+            if UnverifiedMembership::from_contents(&contents).is_none() || !is_damaged() =>
+        {
+            Ok(Some(contents))
+        }
+        Err(error @ DatabaseError::Version(_)) if !is_damaged() => {
             Err(RecoverError::Image(error).into())
         }
         _ => Ok(None),
     }
 }
 
-fn read_base<D: Disk>(disk: &mut D, record: &SnapshotRecord) -> Result<Base, DiskError> {
+fn read_base<D: Disk>(disk: &mut D, record: &SnapshotRecord) -> Result<BaseSnapshot, DiskError> {
     let path = format!("{DIRECTORY}/{}", snap::name(record.term, record.index));
     let snapshot = read_file(disk, &path)?.and_then(|file| snap::snapshot(file.bytes()));
     Ok(match snapshot {
-        Some(snapshot) if snapshot.metadata.index == record.index.0 => Base::of(&snapshot),
-        _ => Base::new(record.index, record.term, &record.conf_state),
+        Some(snapshot) if snapshot.metadata.index == record.index.0 => {
+            BaseSnapshot::from_snapshot(&snapshot)
+        }
+        _ => BaseSnapshot::new(record.index, record.term, &record.conf_state),
     })
 }
 
@@ -112,9 +119,9 @@ fn check_entry(entry: &Entry) -> Result<(), RecoverError> {
     if matches!(request, Err(ReadError::TooDeep)) {
         return Ok(());
     }
-    match entry::obstacle(&data) {
+    match entry::unsupported_reason(&data) {
         Some(reason) => Err(RecoverError::Mismatch(
-            entry::stuck(entry.index, reason).to_string(),
+            entry::apply_error(entry.index, reason).to_string(),
         )),
         None => Ok(()),
     }

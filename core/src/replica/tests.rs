@@ -5,7 +5,7 @@ use super::*;
 use crate::apply;
 use crate::boundary::SnapshotRecord;
 use crate::checkpoint::crash_disk::contents;
-use crate::checkpoint::{Arrival, DATABASE, DIRECTORY, load, write_checkpoint};
+use crate::checkpoint::{DATABASE, DIRECTORY, SnapshotFileWriter, load, write_checkpoint};
 use crate::lease;
 use crate::types::{ClusterId, MemberId, Term};
 use crate::wal::Options;
@@ -55,36 +55,40 @@ fn record(index: u64) -> SnapshotRecord {
 
 /// A snapshot of this index that another member has sent.
 fn received(disk: &TestDisk, index: u64) -> Result<Install, DiskError> {
-    let aside = TestDisk::default();
-    write_checkpoint::<_, DiskError>(&mut aside.clone(), &contents(index), std::iter::empty())?;
-    let mut arrival = Arrival::begin(disk.clone(), Index(index), index)?;
-    arrival.write(&aside.bytes(DATABASE))?;
+    let source_disk = TestDisk::default();
+    write_checkpoint::<_, DiskError>(
+        &mut source_disk.clone(),
+        &contents(index),
+        std::iter::empty(),
+    )?;
+    let mut arrival = SnapshotFileWriter::begin(disk.clone(), Index(index), index)?;
+    arrival.write(&source_disk.bytes(DATABASE))?;
     let (path, content) = arrival.finish()?;
     let loaded = load(content.bytes().clone()).expect("it is whole");
     Ok(Install::new(path, &loaded.contents))
 }
 
 /// One batch, from the work to the answers.
-fn carry_out(replica: &mut Replica<TestDisk>, mut work: Vec<Work>) -> Result<Vec<Input>, WalError> {
-    let mut answers = Vec::new();
+fn run_batch(replica: &mut Replica<TestDisk>, mut work: Vec<Work>) -> Result<Vec<Input>, WalError> {
+    let mut results = Vec::new();
     replica.append(&mut work)?;
-    replica.finish(&mut answers)?;
-    Ok(answers)
+    replica.finish(&mut results)?;
+    Ok(results)
 }
 
 /// A member's life: entries over several segments, a checkpoint, a purge, a snapshot from the leader, more entries.
 /// `answered` is the last index that the node was told to be durable.
-fn live(disk: &TestDisk, answered: &mut u64) -> Result<(), OpenError> {
-    let Opened::Empty(vacant) = opened(disk)? else {
+fn run_workload(disk: &TestDisk, acknowledged: &mut u64) -> Result<(), OpenError> {
+    let Opened::Empty(empty) = opened(disk)? else {
         panic!("the disk is new");
     };
-    let mut replica = vacant.begin(METADATA)?;
+    let mut replica = empty.begin(METADATA)?;
     let mut append = |write: Write| -> Result<(), OpenError> {
-        let answers = carry_out(&mut replica, vec![Work::Append(write)])?;
-        let [Input::Written(WriteNumber(last))] = answers[..] else {
-            panic!("a write has one answer: {answers:?}");
+        let results = run_batch(&mut replica, vec![Work::Append(write)])?;
+        let [Input::Written(WriteNumber(last))] = results[..] else {
+            panic!("a write has one answer: {results:?}");
         };
-        *answered = last;
+        *acknowledged = last;
         Ok(())
     };
     for last in [2, 4, 6, 8, 10, 12] {
@@ -112,93 +116,99 @@ fn live(disk: &TestDisk, answered: &mut u64) -> Result<(), OpenError> {
     Ok(())
 }
 
-fn one_by_one(check: &mut (dyn FnMut() + Send), read: &mut dyn FnMut()) {
+fn run_sequentially(check: &mut (dyn FnMut() + Send), read: &mut dyn FnMut()) {
     read();
     check();
 }
 
 #[test]
-fn an_image_that_has_changed_is_not_read_ahead() {
+fn corrupt_checkpoint_is_not_preloaded() {
     let mut disk = TestDisk::default();
-    live(&disk, &mut 0).expect("nothing fails");
-    let is_read =
-        |disk: &mut TestDisk| read_ahead(disk, lease::Config::default(), one_by_one).is_some();
+    run_workload(&disk, &mut 0).expect("nothing fails");
+    let is_read = |disk: &mut TestDisk| {
+        preload_checkpoint(disk, lease::Config::default(), run_sequentially).is_some()
+    };
     assert!(is_read(&mut disk));
     let mut file = disk.open(DATABASE).unwrap();
-    let whole = file.read().unwrap();
+    let original = file.read().unwrap();
     // All but the two meta pages.
-    for at in (8192..whole.len()).step_by(7) {
-        file.write_at(at as u64, &[whole[at] ^ 1]).unwrap();
+    for at in (8192..original.len()).step_by(7) {
+        file.write_at(at as u64, &[original[at] ^ 1]).unwrap();
         assert!(!is_read(&mut disk), "byte {at}");
-        file.write_at(at as u64, &[whole[at]]).unwrap();
+        file.write_at(at as u64, &[original[at]]).unwrap();
     }
 }
 
 #[test]
-fn what_was_answered_is_there_wherever_the_power_goes() {
-    let (mut recoveries, mut read_before) = (0, 0);
+fn acknowledged_writes_survive_power_loss_at_any_point() {
+    let (mut recoveries, mut preloads) = (0, 0);
     for operation in 0.. {
         let disk = TestDisk::default();
         disk.fail_from(Some(operation));
-        let mut answered = 0;
-        let ended = live(&disk, &mut answered).is_ok();
+        let mut acknowledged = 0;
+        let completed = run_workload(&disk, &mut acknowledged).is_ok();
         for seed in 0..12 {
             let mut disk = disk.power_loss(&mut Random(seed));
-            let place = format!("operation {operation}, seed {seed}, {answered} answered");
-            let ahead = read_ahead(&mut disk, lease::Config::default(), one_by_one);
-            let found = match opened(&disk).unwrap_or_else(|error| panic!("{place}: {error}")) {
+            let context = format!("operation {operation}, seed {seed}, {acknowledged} answered");
+            let preloaded =
+                preload_checkpoint(&mut disk, lease::Config::default(), run_sequentially);
+            let found = match opened(&disk).unwrap_or_else(|error| panic!("{context}: {error}")) {
                 Opened::Ready(found) => found,
                 Opened::Empty(_) | Opened::Begun(_) => {
-                    assert_eq!(answered, 0, "{place}");
+                    assert_eq!(acknowledged, 0, "{context}");
                     continue;
                 }
             };
             let base = found.log.snapshot_index.0;
             let last = base + found.log.entries.len() as u64;
-            assert!(last >= answered, "{place}: the log ends at {last}");
-            if let Some(ahead) = ahead {
-                let image = found.image.clone().expect(&place);
-                let state = apply::state_of(image, lease::Config::default()).expect(&place);
-                assert_eq!(ahead.0.index, state.index, "{place}: it is the same image");
-                read_before += 1;
+            assert!(last >= acknowledged, "{context}: the log ends at {last}");
+            if let Some(preloaded) = preloaded {
+                let checkpoint = found.image.clone().expect(&context);
+                let state =
+                    apply::load_state(checkpoint, lease::Config::default()).expect(&context);
+                assert_eq!(
+                    preloaded.0.index, state.index,
+                    "{context}: it is the same image"
+                );
+                preloads += 1;
             }
             let recovered = found.recover(lease::Config::default());
-            let (_, mut replica) = recovered.unwrap_or_else(|error| panic!("{place}: {error}"));
+            let (_, mut replica) = recovered.unwrap_or_else(|error| panic!("{context}: {error}"));
             let next = Work::Append(write(last + 2));
-            carry_out(&mut replica, vec![next]).expect("there is power again");
+            run_batch(&mut replica, vec![next]).expect("there is power again");
             recoveries += 1;
         }
-        if ended {
+        if completed {
             break;
         }
     }
     assert!(recoveries > 500, "{recoveries} recoveries");
-    assert!(read_before > 100, "{read_before} images read before");
+    assert!(preloads > 100, "{preloads} images read before");
 }
 
 #[test]
-fn a_failed_sync_is_final_and_answers_nothing() {
+fn failed_sync_is_permanent_and_acknowledges_nothing() {
     let disk = TestDisk::default();
-    let Ok(Opened::Empty(vacant)) = opened(&disk) else {
+    let Ok(Opened::Empty(empty)) = opened(&disk) else {
         panic!("the disk is new");
     };
-    let mut replica = vacant.begin(METADATA).unwrap();
-    let mut answers = Vec::new();
+    let mut replica = empty.begin(METADATA).unwrap();
+    let mut results = Vec::new();
     replica.append(&mut vec![Work::Append(write(2))]).unwrap();
     disk.fail_sync(Random(1));
-    let error = replica.finish(&mut answers).unwrap_err();
-    assert!(answers.is_empty());
-    let later = carry_out(&mut replica, vec![Work::Append(write(4))]);
+    let error = replica.finish(&mut results).unwrap_err();
+    assert!(results.is_empty());
+    let later = run_batch(&mut replica, vec![Work::Append(write(4))]);
     assert_eq!(later.unwrap_err(), error);
 }
 
 #[test]
-fn an_image_that_cannot_be_installed_ends_the_log() {
+fn failed_snapshot_install_fails_all_later_writes() {
     let disk = TestDisk::default();
-    let Ok(Opened::Empty(vacant)) = opened(&disk) else {
+    let Ok(Opened::Empty(empty)) = opened(&disk) else {
         panic!("the disk is new");
     };
-    let mut replica = vacant.begin(METADATA).unwrap();
+    let mut replica = empty.begin(METADATA).unwrap();
     let install = received(&disk, 40).unwrap();
     install.discard(&mut disk.clone()).unwrap();
     let with_install = Write {
@@ -206,18 +216,18 @@ fn an_image_that_cannot_be_installed_ends_the_log() {
         snapshot: Some(record(40)),
         ..write(42)
     };
-    let error = carry_out(&mut replica, vec![Work::Append(with_install)]).unwrap_err();
-    let later = carry_out(&mut replica, vec![Work::Append(write(2))]);
+    let error = run_batch(&mut replica, vec![Work::Append(with_install)]).unwrap_err();
+    let later = run_batch(&mut replica, vec![Work::Append(write(2))]);
     assert_eq!(later.unwrap_err(), error);
 }
 
 #[test]
-fn a_batch_is_synced_once_and_answered_in_order() {
+fn batch_is_synced_once_and_returns_results_in_order() {
     let disk = TestDisk::default();
-    let Ok(Opened::Empty(vacant)) = opened(&disk) else {
+    let Ok(Opened::Empty(empty)) = opened(&disk) else {
         panic!("the disk is new");
     };
-    let mut replica = vacant.begin(METADATA).unwrap();
+    let mut replica = empty.begin(METADATA).unwrap();
     let unwanted = received(&disk, 40).unwrap();
     let work = vec![
         Work::Append(write(2)),
@@ -235,16 +245,16 @@ fn a_batch_is_synced_once_and_answered_in_order() {
         Work::Append(write(4)),
     ];
     let operations = disk.operations();
-    let answers = carry_out(&mut replica, work).unwrap();
+    let results = run_batch(&mut replica, work).unwrap();
     let [
         Input::Written(WriteNumber(4)),
         Input::EntriesRead {
             first: Index(2),
             entries,
         },
-    ] = &answers[..]
+    ] = &results[..]
     else {
-        panic!("{answers:?}");
+        panic!("{results:?}");
     };
     let indexes: Vec<_> = entries.iter().map(|entry| entry.index).collect();
     assert_eq!(indexes, [2, 3, 4]);
@@ -267,10 +277,10 @@ fn a_batch_is_synced_once_and_answered_in_order() {
 }
 
 #[test]
-fn one_segment_stays_beside_what_is_needed() {
+fn purge_retains_one_extra_segment() {
     let disk = TestDisk::default();
-    let mut answered = 0;
-    live(&disk, &mut answered).unwrap();
+    let mut acknowledged = 0;
+    run_workload(&disk, &mut acknowledged).unwrap();
     let Ok(Opened::Ready(found)) = opened(&disk) else {
         panic!("it has lived");
     };
@@ -280,15 +290,15 @@ fn one_segment_stays_beside_what_is_needed() {
 }
 
 #[test]
-fn no_write_waits_until_old_segments_are_gone() {
+fn deferred_purge_does_not_block_writes() {
     let disk = TestDisk::default();
-    let Ok(Opened::Empty(vacant)) = opened(&disk) else {
+    let Ok(Opened::Empty(empty)) = opened(&disk) else {
         panic!("the disk is new");
     };
-    let mut replica = vacant.begin(METADATA).unwrap();
-    replica.purge_aside();
+    let mut replica = empty.begin(METADATA).unwrap();
+    replica.defer_purges();
     for last in (2..=40).step_by(2) {
-        carry_out(&mut replica, vec![Work::Append(write(last))]).unwrap();
+        run_batch(&mut replica, vec![Work::Append(write(last))]).unwrap();
     }
     let segments = || disk.list("member/wal").unwrap();
     let before = segments();
@@ -299,36 +309,36 @@ fn no_write_waits_until_old_segments_are_gone() {
         must_sync: true,
         ..Write::default()
     };
-    let answers = carry_out(&mut replica, vec![Work::Append(checkpointed)]).unwrap();
-    assert!(matches!(answers[..], [Input::Written(WriteNumber(41))]));
+    let results = run_batch(&mut replica, vec![Work::Append(checkpointed)]).unwrap();
+    assert!(matches!(results[..], [Input::Written(WriteNumber(41))]));
     assert_eq!(segments(), before);
 
     let mut purge = replica.take_purge().expect("there is more than is kept");
     assert!(replica.take_purge().is_none(), "once");
-    assert_eq!(purge.left(), replica.batch().purged);
-    assert!(purge.left() > 2, "{before:?}");
-    for gone in 1..=purge.left() {
+    assert_eq!(purge.remaining(), replica.batch().purged);
+    assert!(purge.remaining() > 2, "{before:?}");
+    for removed in 1..=purge.remaining() {
         purge.step(&mut disk.clone()).unwrap();
-        assert_eq!(segments(), before[gone..], "the oldest first");
+        assert_eq!(segments(), before[removed..], "the oldest first");
     }
-    assert_eq!(purge.left(), 0);
+    assert_eq!(purge.remaining(), 0);
 }
 
 #[test]
-fn an_image_without_a_log_is_refused() {
+fn checkpoint_without_a_wal_is_rejected() {
     let disk = TestDisk::default();
     write_checkpoint::<_, DiskError>(&mut disk.clone(), &contents(9), std::iter::empty()).unwrap();
-    let refused = opened(&disk).err();
-    assert!(matches!(refused, Some(OpenError::ImageWithoutLog)));
+    let error = opened(&disk).err();
+    assert!(matches!(error, Some(OpenError::ImageWithoutLog)));
 }
 
 #[test]
 fn entries_for_followers_and_backups_keep_no_segment_mapped() {
     let disk = TestDisk::default();
-    let Ok(Opened::Empty(vacant)) = opened(&disk) else {
+    let Ok(Opened::Empty(empty)) = opened(&disk) else {
         panic!("the disk is new");
     };
-    let mut replica = vacant.begin(METADATA).unwrap();
+    let mut replica = empty.begin(METADATA).unwrap();
     let (first, last, bytes_max) = (Index(1), Index(2), u64::MAX);
     let work = vec![
         Work::Append(write(2)),
@@ -344,11 +354,11 @@ fn entries_for_followers_and_backups_keep_no_segment_mapped() {
         },
     ];
     let queued = (
-        carry_out(&mut replica, work).unwrap(),
+        run_batch(&mut replica, work).unwrap(),
         replica.take_copied(),
     );
     assert_eq!(disk.live_maps(), 1);
-    carry_out(&mut replica, vec![Work::Append(write(4))]).unwrap();
+    run_batch(&mut replica, vec![Work::Append(write(4))]).unwrap();
     assert_eq!(disk.live_maps(), 0);
     assert_eq!(queued.1[0].entries, Ok(write(2).entries));
 }

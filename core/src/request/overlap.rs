@@ -31,7 +31,7 @@ struct Intervals<'a>(BTreeMap<&'a [u8], End<'a>>);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct End<'a> {
     /// Behind all keys.
-    never: bool,
+    unbounded: bool,
     key: &'a [u8],
     /// Whether that key belongs to the interval.
     inclusive: bool,
@@ -60,7 +60,7 @@ pub(super) fn check(operations: &[pb::RequestOp]) -> Result<Changes<'_>, Request
 
 impl<'a> Changes<'a> {
     fn add_put(&mut self, key: &'a [u8]) -> Result<(), RequestError> {
-        if self.deletes.contain(key) || !self.puts.insert(key) {
+        if self.deletes.contains(key) || !self.puts.insert(key) {
             return Err(RequestError::DuplicateKey);
         }
         Ok(())
@@ -71,7 +71,7 @@ impl<'a> Changes<'a> {
     fn add_nested(&mut self, mut nested: Self, other: Self) -> Result<(), RequestError> {
         merge(&mut nested.puts, other.puts);
         nested.deletes.add_all(other.deletes);
-        if self.deletes.hit(&nested.puts) || !self.puts.is_disjoint(&nested.puts) {
+        if self.deletes.contains_any(&nested.puts) || !self.puts.is_disjoint(&nested.puts) {
             return Err(RequestError::DuplicateKey);
         }
         merge(&mut self.puts, nested.puts);
@@ -92,12 +92,12 @@ impl<'a> Intervals<'a> {
         let first = &request.key[..];
         let end = match &request.range_end[..] {
             [] => End {
-                never: false,
+                unbounded: false,
                 key: first,
                 inclusive: true,
             },
             end => End {
-                never: end == [0],
+                unbounded: end == [0],
                 key: end,
                 inclusive: false,
             },
@@ -132,7 +132,9 @@ impl<'a> Intervals<'a> {
     /// The last interval that begins before an end.
     fn last_before(&self, end: End<'_>) -> Option<(&'a [u8], End<'a>)> {
         let bound = match end {
-            End { never: true, .. } => Bound::Unbounded,
+            End {
+                unbounded: true, ..
+            } => Bound::Unbounded,
             End {
                 inclusive: true, ..
             } => Bound::Included(end.key),
@@ -142,9 +144,9 @@ impl<'a> Intervals<'a> {
         before.next_back().map(|(first, end)| (*first, *end))
     }
 
-    fn contain(&self, key: &[u8]) -> bool {
+    fn contains(&self, key: &[u8]) -> bool {
         let with_key = End {
-            never: false,
+            unbounded: false,
             key,
             inclusive: true,
         };
@@ -153,9 +155,9 @@ impl<'a> Intervals<'a> {
     }
 
     /// Whether one of the keys is in an interval.
-    fn hit(&self, keys: &BTreeSet<&[u8]>) -> bool {
+    fn contains_any(&self, keys: &BTreeSet<&[u8]>) -> bool {
         if keys.len() < self.0.len() {
-            return keys.iter().any(|key| self.contain(key));
+            return keys.iter().any(|key| self.contains(key));
         }
         self.0.iter().any(|(first, end)| {
             let from_first = (Bound::Included(*first), Bound::Unbounded);
@@ -167,6 +169,6 @@ impl<'a> Intervals<'a> {
 
 impl End<'_> {
     fn is_after(self, key: &[u8]) -> bool {
-        self.never || key < self.key || (self.inclusive && key == self.key)
+        self.unbounded || key < self.key || (self.inclusive && key == self.key)
     }
 }

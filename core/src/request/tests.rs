@@ -54,7 +54,7 @@ fn check(success: Vec<pb::RequestOp>) -> Result<(), RequestError> {
 }
 
 #[test]
-fn empty_keys_are_refused_everywhere() {
+fn empty_keys_are_rejected_everywhere() {
     assert_eq!(
         check_range(&pb::RangeRequest::default()),
         Err(RequestError::EmptyKey)
@@ -86,7 +86,7 @@ fn empty_keys_are_refused_everywhere() {
 }
 
 #[test]
-fn unknown_sort_numbers_are_refused() {
+fn invalid_sort_options_are_rejected() {
     let range = |sort_order, sort_target| pb::RangeRequest {
         key: "k".into(),
         sort_order,
@@ -108,14 +108,14 @@ fn unknown_sort_numbers_are_refused() {
         "no order is no custom order"
     );
     assert_eq!(check_range_stream(&range(1, 0)), Ok(()));
-    let refused = |request| {
+    let error_message = |request| {
         check_range_stream(&request)
             .expect_err("not streamed")
             .message()
             .to_owned()
     };
     assert_eq!(
-        refused(range(2, 0)),
+        error_message(range(2, 0)),
         "RangeStream does not support custom sort orders"
     );
     let filtered = pb::RangeRequest {
@@ -123,13 +123,13 @@ fn unknown_sort_numbers_are_refused() {
         ..range(0, 0)
     };
     assert_eq!(
-        refused(filtered),
+        error_message(filtered),
         "RangeStream does not support revision filters"
     );
 }
 
 #[test]
-fn what_is_kept_must_not_be_given() {
+fn ignore_flags_reject_a_provided_value_or_lease() {
     let put = pb::PutRequest {
         key: "k".into(),
         value: "v".into(),
@@ -162,7 +162,7 @@ fn operation_without_request_is_key_not_found() {
 }
 
 #[test]
-fn nested_txns_have_what_the_parent_leaves_of_the_allowance() {
+fn nested_txns_share_the_operation_limit_with_their_parent() {
     let gets = |count| vec![get("k"); count];
     assert_eq!(check_txn(&txn(gets(4), vec![]), 4), Ok(()));
     assert_eq!(
@@ -185,7 +185,7 @@ fn nested_txns_have_what_the_parent_leaves_of_the_allowance() {
 }
 
 #[test]
-fn key_is_put_once_and_not_where_it_is_deleted() {
+fn put_must_not_overlap_another_put_or_a_delete() {
     let duplicate = Err(RequestError::DuplicateKey);
     assert_eq!(check(vec![put("a"), put("b")]), Ok(()));
     assert_eq!(check(vec![put("a"), put("a")]), duplicate);
@@ -214,7 +214,7 @@ fn key_is_put_once_and_not_where_it_is_deleted() {
 }
 
 #[test]
-fn nested_changes_count_into_the_parents() {
+fn overlap_check_includes_nested_txns() {
     let duplicate = Err(RequestError::DuplicateKey);
     assert_eq!(
         check(vec![nested(vec![put("a")], vec![put("a")])]),
@@ -274,7 +274,7 @@ fn quirks_of_etcds_overlap_check_are_kept() {
 }
 
 #[test]
-fn a_deletion_without_an_end_covers_all_keys_from_its_first() {
+fn unbounded_delete_overlaps_all_keys_from_its_start() {
     let duplicate = Err(RequestError::DuplicateKey);
     for first in ["a", "b", "\0"] {
         assert_eq!(check(vec![delete(first, "\0"), put("b")]), duplicate);
@@ -303,7 +303,7 @@ fn a_deletion_without_an_end_covers_all_keys_from_its_first() {
 }
 
 #[test]
-fn overlaps_are_those_of_a_look_at_every_key() {
+fn overlap_check_matches_a_naive_implementation() {
     use proptest::prelude::*;
     let key = || prop::sample::select(vec!["a", "a\0", "b", "c", "d", "e"]);
     let end = || prop::sample::select(vec!["", "\0", "a", "a\0", "b", "c", "d", "f"]);
@@ -316,13 +316,15 @@ fn overlaps_are_those_of_a_look_at_every_key() {
         (list(), list()).prop_map(|(success, failure)| nested(success, failure))
     });
     proptest!(|(operations in prop::collection::vec(operation, 0..5))| {
-        let plain = plainly(&operations).map(drop);
-        prop_assert_eq!(check(operations), plain.ok_or(RequestError::DuplicateKey));
+        let expected = naive_overlap_check(&operations).map(drop);
+        prop_assert_eq!(check(operations), expected.ok_or(RequestError::DuplicateKey));
     });
 }
 
 /// All keys that the operations put, and all ranges that they delete; nothing if one is changed twice.
-fn plainly(operations: &[pb::RequestOp]) -> Option<(Vec<&[u8]>, Vec<&pb::DeleteRangeRequest>)> {
+fn naive_overlap_check(
+    operations: &[pb::RequestOp],
+) -> Option<(Vec<&[u8]>, Vec<&pb::DeleteRangeRequest>)> {
     fn covers(delete: &pb::DeleteRangeRequest, key: &[u8]) -> bool {
         match &delete.range_end[..] {
             [] => key == &delete.key[..],
@@ -342,7 +344,7 @@ fn plainly(operations: &[pb::RequestOp]) -> Option<(Vec<&[u8]>, Vec<&pb::DeleteR
         let mut also_deletes = Vec::new();
         if let Request::RequestTxn(txn) = request {
             for list in [&txn.success, &txn.failure] {
-                let (list_puts, list_deletes) = plainly(list)?;
+                let (list_puts, list_deletes) = naive_overlap_check(list)?;
                 added.extend(list_puts);
                 also_deletes.extend(list_deletes);
             }
@@ -367,31 +369,37 @@ fn plainly(operations: &[pb::RequestOp]) -> Option<(Vec<&[u8]>, Vec<&pb::DeleteR
 }
 
 #[test]
-fn reads_are_told_from_writes_by_the_top_level() {
+fn txn_is_read_only_if_its_top_level_has_only_ranges() {
     assert!(is_read_only(&txn(vec![get("a")], vec![get("b")])));
     assert!(!is_read_only(&txn(vec![get("a")], vec![put("b")])));
     assert!(!is_read_only(&txn(vec![nested(vec![], vec![])], vec![])));
 }
 
 #[test]
-fn a_transaction_of_conditions_alone_is_no_serializable_read() {
-    let old = || {
+fn txn_with_only_compares_is_not_serializable() {
+    let serializable_get = || {
         let mut get = get("a");
         if let Some(Request::RequestRange(range)) = &mut get.request {
             range.serializable = true;
         }
         get
     };
-    assert!(is_serializable(&txn(vec![old()], vec![old()])));
-    assert!(is_serializable(&txn(vec![], vec![old()])));
-    assert!(!is_serializable(&txn(vec![old()], vec![get("a")])));
+    assert!(is_serializable(&txn(
+        vec![serializable_get()],
+        vec![serializable_get()]
+    )));
+    assert!(is_serializable(&txn(vec![], vec![serializable_get()])));
+    assert!(!is_serializable(&txn(
+        vec![serializable_get()],
+        vec![get("a")]
+    )));
     // Conditions alone cannot.
-    let nothing = txn(vec![], vec![]);
-    assert!(is_read_only(&nothing) && !is_serializable(&nothing));
+    let empty = txn(vec![], vec![]);
+    assert!(is_read_only(&empty) && !is_serializable(&empty));
 }
 
 #[test]
-fn cost_is_that_of_the_dearer_list() {
+fn txn_cost_is_that_of_the_more_expensive_branch() {
     let one = txn_cost_bytes(&txn(vec![put("k")], vec![]));
     assert_eq!(one, 257);
     assert_eq!(

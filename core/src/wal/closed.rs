@@ -10,7 +10,7 @@ use crate::types::Index;
 
 /// A segment that changes no more.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Closed {
+pub(crate) struct ClosedSegment {
     pub(crate) path: String,
     /// The entries that it took the log from and to. Some of them may have been replaced since.
     pub(crate) first: Index,
@@ -18,18 +18,21 @@ pub(crate) struct Closed {
 }
 
 /// Those that are there now, oldest first.
-pub(crate) fn closed(disk: &impl Disk, options: &Options) -> Result<Vec<Closed>, DiskError> {
+pub(crate) fn closed_segments(
+    disk: &impl Disk,
+    options: &Options,
+) -> Result<Vec<ClosedSegment>, DiskError> {
     let names = disk.list(&options.directory)?;
     let firsts = names
         .iter()
         .filter_map(|name| Some((name, segment::parse_name(name)?.1)));
     let with_next = firsts.clone().zip(firsts.skip(1));
-    let closed = with_next.map(|((name, first), (_, next))| Closed {
+    let segments = with_next.map(|((name, first), (_, next))| ClosedSegment {
         path: options.path(name),
         first,
         last: Index(next.0.saturating_sub(1)),
     });
-    Ok(closed.collect())
+    Ok(segments.collect())
 }
 
 /// The entries in the content of a segment, up to the first frame that is not good; their data are slices of it.

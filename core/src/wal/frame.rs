@@ -21,7 +21,7 @@ pub(super) const LENGTH_BYTES: usize = 8;
 pub(super) const SECTOR_BYTES: usize = 512;
 
 /// Bits of the length word that count the record's bytes.
-const RECORD_BITS: u64 = (1 << 56) - 1;
+const RECORD_LENGTH_MASK: u64 = (1 << 56) - 1;
 
 /// Zeros after a record of `record_bytes`.
 pub(super) fn padding(record_bytes: usize) -> usize {
@@ -37,7 +37,7 @@ pub(super) fn length_word(record_bytes: usize) -> u64 {
 
 /// What stands where a frame should begin.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Place {
+pub(super) enum ParsedFrame {
     /// Nothing more: a zero length word, or the end of the file.
     End,
     /// A frame that lies wholly inside the file.
@@ -48,37 +48,37 @@ pub(super) enum Place {
         next: usize,
     },
     /// The file ends before the frame does.
-    CutShort,
+    Truncated,
     /// A length word that no writer produces: its padding does not fit its length.
     Malformed(u64),
 }
 
 /// Reads the length word at `offset`. Nothing is believed of it but what the file's length confirms.
-pub(super) fn read(bytes: &[u8], offset: usize) -> Place {
+pub(super) fn read(bytes: &[u8], offset: usize) -> ParsedFrame {
     let Some(rest) = bytes.get(offset..).filter(|rest| !rest.is_empty()) else {
-        return Place::End;
+        return ParsedFrame::End;
     };
     let Some(word) = rest.first_chunk::<LENGTH_BYTES>() else {
-        return Place::CutShort;
+        return ParsedFrame::Truncated;
     };
     let word = u64::from_le_bytes(*word);
     if word == 0 {
-        return Place::End;
+        return ParsedFrame::End;
     }
-    let record_bytes = word & RECORD_BITS;
+    let record_bytes = word & RECORD_LENGTH_MASK;
     if record_bytes > (rest.len() - LENGTH_BYTES) as u64 {
-        return Place::CutShort;
+        return ParsedFrame::Truncated;
     }
     let record_bytes = record_bytes as usize;
     if word != length_word(record_bytes) || record_bytes == 0 {
-        return Place::Malformed(word);
+        return ParsedFrame::Malformed(word);
     }
     let start = offset + LENGTH_BYTES;
     let next = start + record_bytes + padding(record_bytes);
     if next > bytes.len() {
-        return Place::CutShort;
+        return ParsedFrame::Truncated;
     }
-    Place::Frame {
+    ParsedFrame::Frame {
         record: start..start + record_bytes,
         next,
     }
@@ -101,7 +101,7 @@ pub(super) fn has_zero_sector(bytes: &[u8], body: Range<usize>) -> bool {
 
 /// Whether nothing was written from before `end` on: the trace of a write that was cut short, at whatever byte. The last
 /// byte of a record is hardly ever zero, so that a whole record which went bad later does not look like this.
-pub(super) fn is_cut_before(bytes: &[u8], end: usize) -> bool {
+pub(super) fn is_truncated_before(bytes: &[u8], end: usize) -> bool {
     content_end(bytes) < end
 }
 
@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn length_words_equal_etcds() {
+    fn length_words_match_etcd() {
         // From a segment that etcd wrote: records of 4, 32, 14, 114, 16 and 43 bytes.
         for (record_bytes, word) in [
             (4, "0400000000000084"),
@@ -135,28 +135,28 @@ mod tests {
     }
 
     #[test]
-    fn a_length_beyond_the_file_is_cut_short_whatever_it_claims() {
-        for length in [9_u64, 1 << 20, RECORD_BITS, RECORD_BITS - 7] {
+    fn length_past_the_end_of_the_file_is_truncated() {
+        for length in [9_u64, 1 << 20, RECORD_LENGTH_MASK, RECORD_LENGTH_MASK - 7] {
             let mut bytes = length.to_le_bytes().to_vec();
             bytes.extend([1; 8]);
-            assert_eq!(read(&bytes, 0), Place::CutShort, "{length}");
+            assert_eq!(read(&bytes, 0), ParsedFrame::Truncated, "{length}");
         }
-        assert_eq!(read(&[1, 2, 3], 0), Place::CutShort);
+        assert_eq!(read(&[1, 2, 3], 0), ParsedFrame::Truncated);
     }
 
     #[test]
-    fn zero_and_the_end_of_the_file_end_the_content() {
-        assert_eq!(read(&[0; 16], 8), Place::End);
-        assert_eq!(read(&[1; 16], 16), Place::End);
-        assert_eq!(read(&[1; 16], usize::MAX), Place::End);
+    fn zero_length_or_end_of_file_ends_the_segment() {
+        assert_eq!(read(&[0; 16], 8), ParsedFrame::End);
+        assert_eq!(read(&[1; 16], 16), ParsedFrame::End);
+        assert_eq!(read(&[1; 16], usize::MAX), ParsedFrame::End);
     }
 
     #[test]
-    fn padding_that_does_not_fit_is_malformed() {
+    fn inconsistent_padding_is_malformed() {
         let mut bytes = [1; 32];
         for word in [8 | 0x81 << 56, 6 | 0x83 << 56, 6, 8 | 1 << 56, 0x80 << 56] {
             bytes[..8].copy_from_slice(&u64::to_le_bytes(word));
-            assert_eq!(read(&bytes, 0), Place::Malformed(word));
+            assert_eq!(read(&bytes, 0), ParsedFrame::Malformed(word));
         }
     }
 

@@ -37,7 +37,7 @@ pub(super) struct Span {
 
 /// The row of spans.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Log {
+pub(super) struct EntryIndex {
     /// Sorted and without gaps.
     spans: Vec<Span>,
     /// What lies under the first span, as far as it is known.
@@ -51,7 +51,7 @@ struct Base {
     term: Term,
     /// Whether the next entry must be the one after it. Not so where the log's head was purged: an old snapshot
     /// record may stand there whose next entries are gone.
-    adjoins: bool,
+    contiguous: bool,
 }
 
 /// Why an entry cannot follow.
@@ -63,7 +63,7 @@ pub(super) enum Misplaced {
     TermGoesBack(Term),
 }
 
-impl Log {
+impl EntryIndex {
     /// The first and last index, if there are entries.
     pub(super) fn range(&self) -> Option<(Index, Index)> {
         Some((self.spans.first()?.first, self.spans.last()?.last))
@@ -118,20 +118,20 @@ impl Log {
             if index <= base.index {
                 return Ok(()); // The snapshot holds it.
             }
-            if base.adjoins && index > base.index.next() {
+            if base.contiguous && index > base.index.next() {
                 return Err(Misplaced::Gap(base.index));
             }
         } else if !self.spans.is_empty() && index > last.next() {
             return Err(Misplaced::Gap(last));
         }
-        if let Some(before) = self.term_under(index).filter(|&before| before > term) {
+        if let Some(before) = self.term_before(index).filter(|&before| before > term) {
             return Err(Misplaced::TermGoesBack(before));
         }
         let follows = index == last.next();
-        self.cut_from(index);
+        self.truncate_from(index);
         match self.spans.last_mut() {
             // After a cut the frames behind the last span are replaced entries: it cannot grow over them.
-            Some(span) if follows && span.takes(term, position) => span.last = index,
+            Some(span) if follows && span.can_extend(term, position) => span.last = index,
             _ => self.spans.push(Span {
                 first: index,
                 last: index,
@@ -160,7 +160,7 @@ impl Log {
         self.base = Some(Base {
             index,
             term,
-            adjoins: known && self.base.is_none_or(|base| base.adjoins),
+            contiguous: known && self.base.is_none_or(|base| base.contiguous),
         });
         self.spans.clear();
     }
@@ -171,7 +171,7 @@ impl Log {
         self.base = Some(Base {
             index,
             term,
-            adjoins: true,
+            contiguous: true,
         });
     }
 
@@ -184,13 +184,13 @@ impl Log {
             self.base = Some(Base {
                 index: purged.last,
                 term: purged.term,
-                adjoins: true,
+                contiguous: true,
             });
         }
     }
 
     /// The term of what stands right before `index`.
-    fn term_under(&self, index: Index) -> Option<Term> {
+    fn term_before(&self, index: Index) -> Option<Term> {
         let before = Index(index.0 - 1);
         self.term(before).or(self
             .base
@@ -199,14 +199,16 @@ impl Log {
     }
 
     /// How many spans come before the first of which this does not hold. Each new entry asks three times, about the last ones.
-    fn count_leading(&self, holds: impl Fn(&Span) -> bool) -> usize {
+    fn count_leading(&self, predicate: impl Fn(&Span) -> bool) -> usize {
         match &self.spans[..] {
-            [.., before, last] if holds(before) => self.spans.len() - usize::from(!holds(last)),
-            spans => spans.partition_point(holds),
+            [.., before, last] if predicate(before) => {
+                self.spans.len() - usize::from(!predicate(last))
+            }
+            spans => spans.partition_point(predicate),
         }
     }
 
-    fn cut_from(&mut self, index: Index) {
+    fn truncate_from(&mut self, index: Index) {
         let keep = self.count_leading(|span| span.first < index);
         self.spans.truncate(keep);
         if let Some(span) = self.spans.last_mut() {
@@ -216,7 +218,7 @@ impl Log {
 }
 
 impl Span {
-    fn takes(&self, term: Term, position: Position) -> bool {
+    fn can_extend(&self, term: Term, position: Position) -> bool {
         self.term == term
             && self.position.sequence == position.sequence
             && position.offset - self.position.offset < SPAN_BYTES_MAX
@@ -240,21 +242,21 @@ mod tests {
     }
 
     /// A log that began with snapshot 0.
-    fn fresh() -> Log {
-        let mut log = Log::default();
-        note_snapshot(&mut log, 0, 0);
+    fn new_index() -> EntryIndex {
+        let mut log = EntryIndex::default();
+        apply_snapshot(&mut log, 0, 0);
         log
     }
 
-    fn note_snapshot(log: &mut Log, index: u64, term: u64) {
+    fn apply_snapshot(log: &mut EntryIndex, index: u64, term: u64) {
         if log.is_restarted_by(Index(index), Term(term)) {
             log.restart(Index(index), Term(term));
         }
     }
 
     #[test]
-    fn a_gap_and_a_term_that_goes_back_are_refused() {
-        let mut log = fresh();
+    fn gap_and_decreasing_term_are_rejected() {
+        let mut log = new_index();
         assert_eq!(
             log.add_entry(Index(2), Term(1), at(0)),
             Err(Misplaced::Gap(Index(0)))
@@ -273,17 +275,17 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_beyond_or_against_the_log_starts_it_anew() {
-        let mut log = fresh();
+    fn snapshot_ahead_of_or_conflicting_with_the_log_resets_it() {
+        let mut log = new_index();
         for index in 1..=9 {
             log.add_entry(Index(index), Term(1), at(index * 8)).unwrap();
         }
-        note_snapshot(&mut log, 5, 1);
+        apply_snapshot(&mut log, 5, 1);
         assert_eq!(log.range(), Some((Index(1), Index(9))));
-        note_snapshot(&mut log, 8, 2);
+        apply_snapshot(&mut log, 8, 2);
         assert_eq!((log.range(), log.last()), (None, Index(8)));
         log.add_entry(Index(9), Term(2), at(100)).unwrap();
-        note_snapshot(&mut log, 20, 2);
+        apply_snapshot(&mut log, 20, 2);
         assert_eq!((log.range(), log.last()), (None, Index(20)));
         assert_eq!(
             log.add_entry(Index(22), Term(2), at(200)),
@@ -293,9 +295,9 @@ mod tests {
     }
 
     #[test]
-    fn a_log_whose_head_was_purged_may_begin_anywhere() {
-        let mut log = Log::default();
-        note_snapshot(&mut log, 5, 1);
+    fn purged_log_may_start_at_any_index() {
+        let mut log = EntryIndex::default();
+        apply_snapshot(&mut log, 5, 1);
         assert_eq!(log.last(), Index(5));
         log.add_entry(Index(9), Term(1), at(0)).unwrap();
         assert_eq!(log.range(), Some((Index(9), Index(9))));
@@ -307,7 +309,7 @@ mod tests {
         fn the_latest_version_of_each_index_is_found(
             writes in proptest::collection::vec((0..12_u64, 0..3_u64, 8..90_000_u64), 1..80),
         ) {
-            let mut log = fresh();
+            let mut log = new_index();
             let mut frames: Vec<(u64, u64, u64)> = Vec::new(); // offset, index, term
             let mut model: BTreeMap<u64, (u64, u64)> = BTreeMap::new();
             let (mut offset, mut term) = (0, 1);

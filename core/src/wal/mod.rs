@@ -41,15 +41,16 @@ mod rewriting;
 mod scan;
 mod segment;
 mod skip;
+pub use crate::compat::wal::*;
 #[cfg(test)]
 pub(crate) mod tests;
 mod write;
 
-pub(crate) use closed::{Closed, closed, entries_in};
+pub(crate) use closed::{ClosedSegment, closed_segments, entries_in};
 pub use error::{Damage, WalError};
 pub use recover::{Recovered, Repair, exists, recover};
 pub use skip::skip_entry;
-pub use write::{Purge, SegmentOrder, Wal};
+pub use write::{Purge, SegmentRequest, Wal};
 
 use bytes::Bytes;
 use prost::Message;

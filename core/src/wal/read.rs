@@ -4,9 +4,9 @@ use bytes::Bytes;
 use quorate_proto::raftpb::Entry;
 
 use super::error::WalError;
-use super::frame::{self, Place};
+use super::frame::{self, ParsedFrame};
 use super::log::Span;
-use super::record::{self, Content, Fault};
+use super::record::{self, Mismatch, RecordBody};
 use super::segment::Segment;
 use crate::disk::{Disk, DiskFile};
 use crate::types::Index;
@@ -29,7 +29,7 @@ impl<D: Disk> Wal<D> {
             if span.first > last || bytes > bytes_max {
                 break;
             }
-            let segment = segment_of(&mut self.segments, span.position.sequence);
+            let segment = find_segment(&mut self.segments, span.position.sequence);
             read_span(segment, span, first, last, |entry| {
                 bytes += entry
                     .data
@@ -50,7 +50,7 @@ impl<D: Disk> Wal<D> {
     }
 }
 
-fn segment_of<F>(segments: &mut [Segment<F>], sequence: u64) -> &mut Segment<F> {
+fn find_segment<F>(segments: &mut [Segment<F>], sequence: u64) -> &mut Segment<F> {
     let at = segments.partition_point(|segment| segment.sequence < sequence);
     assert_eq!(
         segments[at].sequence, sequence,
@@ -65,21 +65,21 @@ fn read_span<F: DiskFile>(
     span: &Span,
     first: Index,
     last: Index,
-    mut take: impl FnMut(Entry) -> bool,
+    mut visit: impl FnMut(Entry) -> bool,
 ) -> Result<(), WalError> {
     let content = segment.content()?;
     let offset = usize::try_from(span.position.offset).expect("a segment fits the address space");
     let mut entries = Entries::new(&content, offset, Some(span.position.checksum));
     for entry in &mut entries {
         let index = Index(entry.index);
-        if index > last || (index >= first && !take(entry)) || index >= span.last {
+        if index > last || (index >= first && !visit(entry)) || index >= span.last {
             return Ok(());
         }
     }
     let expected = format!("frames up to entry {}", span.last.0);
     let fault = entries
         .fault
-        .unwrap_or(Fault::new(expected, "no further frame"));
+        .unwrap_or(Mismatch::new(expected, "no further frame"));
     Err(fault.at(&segment.path, entries.offset as u64))
 }
 
@@ -90,7 +90,7 @@ pub(super) struct Entries<'a> {
     offset: usize,
     checksum: Option<u32>,
     /// What is wrong with the record that they have ended at, if there is one.
-    fault: Option<Fault>,
+    fault: Option<Mismatch>,
 }
 
 impl<'a> Entries<'a> {
@@ -108,11 +108,11 @@ impl Iterator for Entries<'_> {
     type Item = Entry;
 
     fn next(&mut self) -> Option<Entry> {
-        while let Place::Frame { record, next } = frame::read(self.content, self.offset) {
+        while let ParsedFrame::Frame { record, next } = frame::read(self.content, self.offset) {
             let decoded = record::decode(self.content.slice(record), self.checksum);
             let (record, after) = decoded.map_err(|fault| self.fault = Some(fault)).ok()?;
             (self.offset, self.checksum) = (next, Some(after));
-            if let Content::Entry(entry) = record {
+            if let RecordBody::Entry(entry) = record {
                 return Some(entry);
             }
         }

@@ -63,9 +63,9 @@ impl Encoder {
     }
 
     /// Adds a checksum seed: the chain's own value.
-    pub(super) fn seed(&mut self) {
-        let start = self.open(walpb::Record::CRC);
-        self.close(start);
+    pub(super) fn crc_record(&mut self) {
+        let start = self.begin_frame(walpb::Record::CRC);
+        self.end_frame(start);
     }
 
     /// Adds the metadata that a log repeats in every segment.
@@ -75,7 +75,7 @@ impl Encoder {
 
     /// Adds a log entry; its payload is copied once, here.
     pub(super) fn entry(&mut self, entry: &Entry) {
-        let mut head = Head::new();
+        let mut head = FieldBuffer::new();
         if let Some(kind) = entry.r#type {
             head.field(0x08, kind as u64); // Negative enums are sign-extended on the wire.
         }
@@ -93,7 +93,7 @@ impl Encoder {
 
     /// Adds a hard state.
     pub(super) fn hard_state(&mut self, state: &HardState) {
-        self.record(walpb::Record::STATE, Head::state(state).bytes(), &[]);
+        self.record(walpb::Record::STATE, FieldBuffer::state(state).bytes(), &[]);
     }
 
     /// Adds a snapshot record. The one at index 0, which opens a log, carries no members.
@@ -112,16 +112,16 @@ impl Encoder {
     fn record(&mut self, kind: i64, head: &[u8], payload: &[u8]) {
         self.checksum = crc32c::crc32c_append(self.checksum, head);
         self.checksum = crc32c::crc32c_append(self.checksum, payload);
-        let start = self.open(kind);
+        let start = self.begin_frame(kind);
         self.buffer.put_u8(0x1a);
         put_varint(&mut self.buffer, (head.len() + payload.len()) as u64);
         self.buffer.extend_from_slice(head);
         self.buffer.extend_from_slice(payload);
-        self.close(start);
+        self.end_frame(start);
     }
 
     /// Begins a frame and writes the record's type and checksum.
-    fn open(&mut self, kind: i64) -> usize {
+    fn begin_frame(&mut self, kind: i64) -> usize {
         let start = self.buffer.len();
         self.buffer.put_u64_le(0);
         self.buffer.put_u8(0x08);
@@ -132,7 +132,7 @@ impl Encoder {
     }
 
     /// Ends the frame that begins at `start`: padding, then the length word.
-    fn close(&mut self, start: usize) {
+    fn end_frame(&mut self, start: usize) {
         let record_bytes = self.buffer.len() - start - LENGTH_BYTES;
         self.buffer.put_bytes(0, frame::padding(record_bytes));
         self.buffer[start..start + LENGTH_BYTES]
@@ -148,12 +148,12 @@ pub(super) const ENTRY_OVERHEAD_BYTES: usize =
 pub(super) const STATE_BYTES_MAX: usize = ENTRY_OVERHEAD_BYTES;
 
 /// The scalar fields of a message, built on the stack.
-struct Head {
+struct FieldBuffer {
     bytes: [u8; 4 * (1 + VARINT_BYTES_MAX)],
     length: usize,
 }
 
-impl Head {
+impl FieldBuffer {
     fn new() -> Self {
         Self {
             bytes: [0; 4 * (1 + VARINT_BYTES_MAX)],
@@ -171,10 +171,10 @@ impl Head {
 
     fn field(&mut self, tag: u8, value: u64) {
         let mut rest = &mut self.bytes[self.length..];
-        let room = rest.len();
+        let available = rest.len();
         rest.put_u8(tag);
         put_varint(&mut rest, value);
-        self.length += room - rest.len();
+        self.length += available - rest.len();
     }
 
     fn bytes(&self) -> &[u8] {
@@ -192,7 +192,7 @@ fn put_varint(buffer: &mut impl BufMut, mut value: u64) {
 
 /// What a record says.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Content {
+pub(super) enum RecordBody {
     /// Which member and cluster the log belongs to, encoded.
     Metadata(Bytes),
     /// A log entry; its data is a slice of the segment.
@@ -200,21 +200,21 @@ pub(super) enum Content {
     /// A hard state.
     State(HardState),
     /// What the chain has come to.
-    Seed(u32),
+    Crc(u32),
     /// A checkpoint is durable.
     Snapshot(walpb::Snapshot),
 }
 
 /// Why a record cannot be believed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Fault {
+pub(super) struct Mismatch {
     /// What should be there.
     pub(super) expected: String,
     /// What is there.
     pub(super) found: String,
 }
 
-impl Fault {
+impl Mismatch {
     pub(super) fn new(expected: impl Into<String>, found: impl Into<String>) -> Self {
         Self {
             expected: expected.into(),
@@ -236,33 +236,33 @@ impl Fault {
 
 /// Decodes the record in `bytes` and checks it against the chain, which stands at `checksum` (`None` where the
 /// chain is not known yet: before the first seed). Answers the content and the chain's next value.
-pub(super) fn decode(bytes: Bytes, checksum: Option<u32>) -> Result<(Content, u32), Fault> {
+pub(super) fn decode(bytes: Bytes, checksum: Option<u32>) -> Result<(RecordBody, u32), Mismatch> {
     let record = walpb::Record::decode(bytes)
-        .map_err(|error| Fault::new("a record", format!("undecodable bytes: {error}")))?;
+        .map_err(|error| Mismatch::new("a record", format!("undecodable bytes: {error}")))?;
     if record.r#type == walpb::Record::CRC {
-        return decode_seed(&record, checksum);
+        return decode_crc_record(&record, checksum);
     }
     let data = record.data.unwrap_or_default();
     let Some(checksum) = checksum else {
-        return Err(Fault::new(
+        return Err(Mismatch::new(
             "a CRC record",
             format!("a record of type {}", record.r#type),
         ));
     };
     let next = crc32c::crc32c_append(checksum, &data);
     if next != record.crc && !museum::strikes(Bug::ChecksumIgnored) {
-        return Err(Fault::new(
+        return Err(Mismatch::new(
             format!("checksum {next:08x}"),
             format!("checksum {:08x}", record.crc),
         ));
     }
     let content = match record.r#type {
-        walpb::Record::METADATA => Content::Metadata(data),
-        walpb::Record::ENTRY => Content::Entry(decode_entry(data)?),
-        walpb::Record::STATE => Content::State(decode_state(&data)?),
-        walpb::Record::SNAPSHOT => Content::Snapshot(decode_snapshot(&data)?),
+        walpb::Record::METADATA => RecordBody::Metadata(data),
+        walpb::Record::ENTRY => RecordBody::Entry(decode_entry(data)?),
+        walpb::Record::STATE => RecordBody::State(decode_state(&data)?),
+        walpb::Record::SNAPSHOT => RecordBody::Snapshot(decode_snapshot(&data)?),
         other => {
-            return Err(Fault::new(
+            return Err(Mismatch::new(
                 "a record of a known type",
                 format!("type {other}"),
             ));
@@ -271,35 +271,39 @@ pub(super) fn decode(bytes: Bytes, checksum: Option<u32>) -> Result<(Content, u3
     Ok((content, next))
 }
 
-fn decode_seed(record: &walpb::Record, checksum: Option<u32>) -> Result<(Content, u32), Fault> {
+fn decode_crc_record(
+    record: &walpb::Record,
+    checksum: Option<u32>,
+) -> Result<(RecordBody, u32), Mismatch> {
     if record.data.is_some() {
-        return Err(Fault::new(
+        return Err(Mismatch::new(
             "a CRC record without data",
             "a CRC record with data",
         ));
     }
     match checksum {
-        Some(checksum) if checksum != record.crc => Err(Fault::new(
+        Some(checksum) if checksum != record.crc => Err(Mismatch::new(
             format!("a CRC record with checksum {checksum:08x}"),
             format!("checksum {:08x}", record.crc),
         )),
-        _ => Ok((Content::Seed(record.crc), record.crc)),
+        _ => Ok((RecordBody::Crc(record.crc), record.crc)),
     }
 }
 
-fn decode_entry(data: Bytes) -> Result<Entry, Fault> {
-    let entry = Entry::decode(data).map_err(|error| Fault::new("an entry", error.to_string()))?;
+fn decode_entry(data: Bytes) -> Result<Entry, Mismatch> {
+    let entry =
+        Entry::decode(data).map_err(|error| Mismatch::new("an entry", error.to_string()))?;
     let kind = entry
         .kind()
-        .map_err(|error| Fault::new("an entry of a known type", error.to_string()))?;
+        .map_err(|error| Mismatch::new("an entry of a known type", error.to_string()))?;
     if entry.term == 0 || entry.index == 0 {
-        return Err(Fault::new(
+        return Err(Mismatch::new(
             "an entry with a term and an index",
             format!("term {} index {}", entry.term, entry.index),
         ));
     }
     if kind != EntryType::EntryNormal && entry.data.is_none() {
-        return Err(Fault::new(
+        return Err(Mismatch::new(
             "a conf change",
             format!("no data in entry {}", entry.index),
         ));
@@ -307,11 +311,11 @@ fn decode_entry(data: Bytes) -> Result<Entry, Fault> {
     Ok(entry)
 }
 
-fn decode_state(data: &[u8]) -> Result<HardState, Fault> {
-    let state =
-        HardState::decode(data).map_err(|error| Fault::new("a hard state", error.to_string()))?;
-    if Head::state(&state).bytes() != data || state.term == 0 {
-        return Err(Fault::new(
+fn decode_state(data: &[u8]) -> Result<HardState, Mismatch> {
+    let state = HardState::decode(data)
+        .map_err(|error| Mismatch::new("a hard state", error.to_string()))?;
+    if FieldBuffer::state(&state).bytes() != data || state.term == 0 {
+        return Err(Mismatch::new(
             "a hard state with a term and no other fields",
             format!("{state:?}"),
         ));
@@ -319,11 +323,11 @@ fn decode_state(data: &[u8]) -> Result<HardState, Fault> {
     Ok(state)
 }
 
-fn decode_snapshot(data: &[u8]) -> Result<walpb::Snapshot, Fault> {
+fn decode_snapshot(data: &[u8]) -> Result<walpb::Snapshot, Mismatch> {
     let snapshot = walpb::Snapshot::decode(data)
-        .map_err(|error| Fault::new("a snapshot record", error.to_string()))?;
+        .map_err(|error| Mismatch::new("a snapshot record", error.to_string()))?;
     if data.is_empty() {
-        return Err(Fault::new("a snapshot record", "an empty record"));
+        return Err(Mismatch::new("a snapshot record", "an empty record"));
     }
     Ok(snapshot)
 }
@@ -334,7 +338,7 @@ mod tests {
     use quorate_proto::etcdserverpb::Metadata;
     use quorate_proto::raftpb::{ConfChange, ConfChangeType, ConfState};
 
-    use super::super::frame::Place;
+    use super::super::frame::ParsedFrame;
     use super::*;
     use crate::types::{Index, Term};
 
@@ -356,10 +360,10 @@ mod tests {
     }
 
     /// Decodes all frames in `bytes`; the first must be a seed.
-    fn decode_all(bytes: &Bytes) -> Result<Vec<Content>, Fault> {
+    fn decode_all(bytes: &Bytes) -> Result<Vec<RecordBody>, Mismatch> {
         let mut contents = Vec::new();
         let (mut offset, mut checksum) = (0, None);
-        while let Place::Frame { record, next } = frame::read(bytes, offset) {
+        while let ParsedFrame::Frame { record, next } = frame::read(bytes, offset) {
             let (content, after) = decode(bytes.slice(record), checksum)?;
             contents.push(content);
             (offset, checksum) = (next, Some(after));
@@ -368,9 +372,9 @@ mod tests {
     }
 
     #[test]
-    fn a_fresh_members_first_records_equal_etcds() {
+    fn first_records_of_a_new_member_match_etcd() {
         let mut encoder = Encoder::new(0);
-        encoder.seed();
+        encoder.crc_record();
         let metadata = Metadata {
             node_id: MEMBER,
             cluster_id: 0xcdf8_1819_4e3a_8c32,
@@ -426,9 +430,9 @@ mod tests {
     }
 
     #[test]
-    fn the_chain_of_a_log_with_short_metadata_equals_etcds() {
+    fn running_crc_matches_etcd() {
         let mut encoder = Encoder::new(0);
-        encoder.seed();
+        encoder.crc_record();
         assert_eq!(encoder.frames().len(), 16);
         encoder.metadata(b"somedata");
         assert_eq!(
@@ -443,7 +447,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_record_with_members_equals_etcds() {
+    fn snapshot_record_with_members_matches_etcd() {
         let mut encoder = Encoder::new(0);
         encoder.snapshot(&snapshot(5, 2, vec![MEMBER]));
         assert!(hex(encoder.frames()).contains("1a13080510021a0d08cdd2918bd2b881cf8e012800"));
@@ -451,7 +455,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn an_entry_is_encoded_as_prost_does_and_read_back_without_a_copy(
+        fn entry_encoding_matches_prost_and_decoding_is_zero_copy(
             kind in proptest::option::of(0..3_i32),
             term in 1..u64::MAX,
             index in 1..u64::MAX,
@@ -468,14 +472,14 @@ mod tests {
             prop_assert_eq!(&bytes[8..8 + encoded.len()], &encoded[..]);
             prop_assert!(bytes.len() <= entry.payload().len() + ENTRY_OVERHEAD_BYTES);
 
-            let Place::Frame { record, next } = frame::read(&bytes, 0) else { panic!("no frame") };
+            let ParsedFrame::Frame { record, next } = frame::read(&bytes, 0) else { panic!("no frame") };
             prop_assert_eq!(next, bytes.len());
             let (content, after) = decode(bytes.slice(record), Some(checksum)).unwrap();
             prop_assert_eq!(after, encoder.checksum());
-            if let Content::Entry(Entry { data: Some(data), .. }) = &content {
+            if let RecordBody::Entry(Entry { data: Some(data), .. }) = &content {
                 prop_assert!(data.is_empty() || bytes.as_ptr_range().contains(&data.as_ptr()), "copied");
             }
-            prop_assert_eq!(content, Content::Entry(entry));
+            prop_assert_eq!(content, RecordBody::Entry(entry));
         }
 
         #[test]
@@ -485,9 +489,9 @@ mod tests {
     }
 
     #[test]
-    fn no_flipped_bit_changes_what_a_record_says() {
+    fn bit_flip_never_silently_changes_a_record() {
         let mut encoder = Encoder::new(0);
-        encoder.seed();
+        encoder.crc_record();
         let metadata = Metadata {
             node_id: MEMBER,
             cluster_id: 7,
@@ -525,8 +529,8 @@ mod tests {
                 continue;
             };
             for (index, (read, content)) in read.iter().zip(&contents).enumerate() {
-                let metadata_as_snapshot =
-                    matches!(content, Content::Metadata(_)) || matches!(read, Content::Metadata(_));
+                let metadata_as_snapshot = matches!(content, RecordBody::Metadata(_))
+                    || matches!(read, RecordBody::Metadata(_));
                 assert!(
                     read == content || metadata_as_snapshot,
                     "bit {bit}: record {index} became {read:?}"

@@ -10,7 +10,7 @@ use quorate_proto::raftpb::{Entry, HardState};
 
 use super::error::WalError;
 use super::frame;
-use super::record::{Encoder, Fault};
+use super::record::{Encoder, Mismatch};
 use super::scan::{Scan, Tail};
 use super::segment::{self, Segment};
 use super::write::{Spare, Wal, is_temporary};
@@ -77,12 +77,12 @@ pub fn recover<D: Disk>(mut disk: D, options: Options) -> Result<Recovered<D>, W
     let first = oldest.first;
     let missing = match gap {
         Some(before) => Some(missing_segment(&segments[before], oldest)),
-        None => missing_head(&scan, oldest),
+        None => missing_first_segment(&scan, oldest),
     };
     let last = segments.last_mut().expect("there is a segment");
     // A missing segment matters only if the ones after it are not enough to recover from.
     let snapshots = choose_snapshots(&mut scan, first)
-        .map_err(|fault| missing.unwrap_or_else(|| fault.at(&last.path, last.length)))?;
+        .map_err(|mismatch| missing.unwrap_or_else(|| mismatch.at(&last.path, last.length)))?;
     let begin = snapshots
         .last()
         .expect("there is a snapshot to begin at")
@@ -90,7 +90,7 @@ pub fn recover<D: Disk>(mut disk: D, options: Options) -> Result<Recovered<D>, W
     let kept = scan.take_entries_after(begin);
     let metadata = scan.metadata.expect("each segment's head holds metadata");
     let identity = etcdserverpb::Metadata::decode(metadata.clone())
-        .map_err(|error| Fault::new("metadata", error.to_string()).at(&last.path, 0))?;
+        .map_err(|error| Mismatch::new("metadata", error.to_string()).at(&last.path, 0))?;
 
     // First, because the repair needs free space.
     for name in disk.list(&options.directory)? {
@@ -99,7 +99,7 @@ pub fn recover<D: Disk>(mut disk: D, options: Options) -> Result<Recovered<D>, W
         }
     }
     let repair = repair_tail(&mut disk, &options, last, tail)?;
-    make_durable(&mut disk, &options, last, scan.seed_offset)?;
+    make_durable(&mut disk, &options, last, scan.crc_offset)?;
     let checksum = scan.checksum.expect("each segment's head seeds the chain");
     let mut wal = Wal {
         disk,
@@ -113,9 +113,9 @@ pub fn recover<D: Disk>(mut disk: D, options: Options) -> Result<Recovered<D>, W
         snapshot_appended: begin,
         log: scan.log,
         bytes_written: 0,
-        head_bytes: 0,
+        header_bytes: 0,
         dirty: false,
-        seed_due: true,
+        crc_due: true,
         failed: None,
     };
     Ok(Recovered {
@@ -154,7 +154,7 @@ fn scan_segments<F: DiskFile>(segments: &mut [Segment<F>]) -> Result<(Scan, Tail
         segment.length = tail.length;
         content.release();
         // Entries that were kept bring some of it back.
-        segment.read = Some((content, tail.length as usize));
+        segment.cached = Some((content, tail.length as usize));
     }
     let last = segments.last_mut().expect("there is a segment");
     drop_unfinished_snapshot(&mut scan, last, &mut tail)?;
@@ -179,7 +179,7 @@ fn open_segments<D: Disk>(
         let path = options.path(&segment::name(sequence, first));
         if let Some(before) = segments.last().filter(|before| before.sequence == sequence) {
             let expected = format!("a sequence number different from that of {}", before.path);
-            return Err(Fault::new(expected, "a duplicate").at(&path, 0));
+            return Err(Mismatch::new(expected, "a duplicate").at(&path, 0));
         }
         let file = disk.open(&path)?;
         segments.push(Segment {
@@ -188,7 +188,7 @@ fn open_segments<D: Disk>(
             path,
             file,
             length: 0,
-            read: None,
+            cached: None,
         });
     }
     Ok(segments)
@@ -200,16 +200,16 @@ fn is_gap<F>(before: &Segment<F>, after: &Segment<F>) -> bool {
 
 fn missing_segment<F>(before: &Segment<F>, after: &Segment<F>) -> WalError {
     let expected = format!("segment {:016x} after {}", before.sequence + 1, before.path);
-    Fault::new(expected, "a gap in the sequence numbers").at(&after.path, 0)
+    Mismatch::new(expected, "a gap in the sequence numbers").at(&after.path, 0)
 }
 
 /// The error to report if the WAL begins later than any of its snapshot records allows.
-fn missing_head<F>(scan: &Scan, oldest: &Segment<F>) -> Option<WalError> {
+fn missing_first_segment<F>(scan: &Scan, oldest: &Segment<F>) -> Option<WalError> {
     let before = oldest.sequence.checked_sub(1)?;
     let mut records = scan.snapshots.iter();
     let is_covered = records.any(|record| Index(record.index).next() >= oldest.first);
     let expected = format!("the preceding segment {before:016x}, which no checkpoint covers");
-    (!is_covered).then(|| Fault::new(expected, "no such file").at(&oldest.path, 0))
+    (!is_covered).then(|| Mismatch::new(expected, "no such file").at(&oldest.path, 0))
 }
 
 /// Cuts off a snapshot record that its writer did not get to commit, and what follows it.
@@ -218,12 +218,12 @@ fn drop_unfinished_snapshot<F>(
     last: &mut Segment<F>,
     tail: &mut Tail,
 ) -> Result<(), WalError> {
-    let Some(position) = scan.take_back_unfinished_snapshot() else {
+    let Some(position) = scan.roll_back_unfinished_snapshot() else {
         return Ok(());
     };
     if position.sequence != last.sequence {
-        let fault = Fault::new("a hard state that commits the snapshot", "none");
-        return Err(fault.at(&last.path, last.length));
+        let mismatch = Mismatch::new("a hard state that commits the snapshot", "none");
+        return Err(mismatch.at(&last.path, last.length));
     }
     last.length = position.offset;
     tail.length = position.offset;
@@ -233,7 +233,7 @@ fn drop_unfinished_snapshot<F>(
 
 /// The snapshot records that the commit index reaches, and whether the log fits the last of them.
 /// `oldest` is the index in the name of the oldest segment that the scan covers.
-fn choose_snapshots(scan: &mut Scan, oldest: Index) -> Result<Vec<SnapshotRecord>, Fault> {
+fn choose_snapshots(scan: &mut Scan, oldest: Index) -> Result<Vec<SnapshotRecord>, Mismatch> {
     let commit = scan.hard_state.commit;
     let snapshots: Vec<SnapshotRecord> = scan
         .snapshots
@@ -247,19 +247,19 @@ fn choose_snapshots(scan: &mut Scan, oldest: Index) -> Result<Vec<SnapshotRecord
         .collect();
     let Some(begin) = snapshots.last() else {
         let expected = format!("a snapshot record at or below the commit index {commit}");
-        return Err(Fault::new(expected, "none"));
+        return Err(Mismatch::new(expected, "none"));
     };
     match scan.log.range() {
         // A missing segment held entries after the snapshot, which may have been acknowledged.
         None if oldest > begin.index.next() => {
-            return Err(Fault::new(
+            return Err(Mismatch::new(
                 format!("entry {} after the snapshot", begin.index.next().0),
                 format!("no segment for the entries before {}", oldest.0),
             ));
         }
         None => scan.log.begin_after(begin.index, begin.term),
         Some((first, _)) if first > begin.index.next() => {
-            return Err(Fault::new(
+            return Err(Mismatch::new(
                 format!("entry {} after the snapshot", begin.index.next().0),
                 format!("entry {}", first.0),
             ));
@@ -268,7 +268,7 @@ fn choose_snapshots(scan: &mut Scan, oldest: Index) -> Result<Vec<SnapshotRecord
     }
     let last = scan.log.last();
     if commit > last.0 {
-        return Err(Fault::new(
+        return Err(Mismatch::new(
             format!("entries up to the commit index {commit}"),
             format!("entries up to {}", last.0),
         ));
@@ -288,7 +288,7 @@ fn repair_tail<D: Disk>(
     };
     let bytes = segment.file.read()?;
     let end = frame::content_end(&bytes) as u64;
-    let copy = copy_aside(disk, options, &segment.path, &bytes[..end as usize])?;
+    let copy = save_broken_copy(disk, options, &segment.path, &bytes[..end as usize])?;
     zero(&mut segment.file, tail.length, end)?;
     let (path, offset) = (segment.path.clone(), tail.length);
     Ok(Some(Repair {
@@ -308,11 +308,11 @@ fn make_durable<D: Disk>(
     disk: &mut D,
     options: &Options,
     segment: &mut Segment<D::File>,
-    seed_offset: u64,
+    crc_offset: u64,
 ) -> Result<(), WalError> {
     let content = segment.content()?;
-    let unproven = content.slice(content.len().min(seed_offset as usize)..);
-    segment.file.write_at(seed_offset, &unproven)?;
+    let maybe_unsynced = content.slice(content.len().min(crc_offset as usize)..);
+    segment.file.write_at(crc_offset, &maybe_unsynced)?;
     if segment.file.length() < options.segment_bytes {
         segment.file.truncate(options.segment_bytes)?;
     }
@@ -322,7 +322,7 @@ fn make_durable<D: Disk>(
 }
 
 /// Copies the segment, as etcd does. A full disk must not keep a member from starting.
-fn copy_aside<D: Disk>(
+fn save_broken_copy<D: Disk>(
     disk: &mut D,
     options: &Options,
     path: &str,

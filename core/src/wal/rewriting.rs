@@ -1,6 +1,6 @@
 //! A bug of the museum: what the log's end holds is deleted, durably, before it is written once more.
 
-use super::log::Log;
+use super::log::EntryIndex;
 use super::segment::Segment;
 use crate::disk::{DiskError, DiskFile};
 use crate::museum::{Bug, strikes};
@@ -8,7 +8,7 @@ use crate::types::Index;
 
 impl<F: DiskFile> Segment<F> {
     /// Deletes the last span of entries that is on the disk, and writes it anew for the next sync.
-    pub(super) fn write_end_again(&mut self, log: &Log) -> Result<(), DiskError> {
+    pub(super) fn rewrite_tail(&mut self, log: &EntryIndex) -> Result<(), DiskError> {
         let first = log.range().map_or(Index(0), |(first, _)| first);
         let is_written = |position: &&super::log::Span| {
             let position = position.position;

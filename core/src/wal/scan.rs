@@ -7,14 +7,14 @@ use quorate_proto::raftpb::{Entry, HardState};
 use quorate_proto::walpb;
 
 use super::error::WalError;
-use super::frame::{self, Place};
-use super::log::{Log, Misplaced, Position};
-use super::record::{self, Content, Fault};
+use super::frame::{self, ParsedFrame};
+use super::log::{EntryIndex, Misplaced, Position};
+use super::record::{self, Mismatch, RecordBody};
 use crate::disk;
 use crate::types::{Index, Term};
 
 /// The frames that a segment has, durably, before it has its name: seed and metadata. They cannot be torn.
-const HEAD_FRAMES: u64 = 2;
+const HEADER_FRAMES: u64 = 2;
 
 /// What the records so far amount to.
 #[derive(Debug, Default)]
@@ -28,28 +28,28 @@ pub(super) struct Scan {
     /// All snapshot records, in order.
     pub(super) snapshots: Vec<walpb::Snapshot>,
     /// Where the valid entries lie.
-    pub(super) log: Log,
+    pub(super) log: EntryIndex,
     /// Snapshot records that would start the log anew, as long as no hard state shows that they hold.
-    pub(super) pending: Vec<Pending>,
+    pub(super) pending: Vec<PendingSnapshot>,
     /// The offset of the last seed in its segment, which is the last segment, since each begins with one. What lies
     /// before it was synced, without an error, by the writer of the seed.
-    pub(super) seed_offset: u64,
+    pub(super) crc_offset: u64,
     /// The last entries that follow each other, after the last snapshot record: most often all that is to be replayed.
     entries: Vec<Entry>,
     /// The last record.
-    last: Option<Position>,
+    last_record: Option<Position>,
 }
 
 /// A snapshot record ahead of the log. It holds once a later hard state commits it. If the log goes on as if it were
 /// not there, the writer ended in between and went on without it.
 #[derive(Debug)]
-pub(super) struct Pending {
+pub(super) struct PendingSnapshot {
     index: Index,
     term: Term,
     /// The record itself.
     position: Position,
     /// The log before it, if entries have followed the snapshot already.
-    before: Option<Log>,
+    log_before: Option<EntryIndex>,
 }
 
 /// How a segment's content ends.
@@ -62,23 +62,23 @@ pub(super) struct Tail {
 }
 
 /// How far a walk over a segment came.
-struct Walk {
+struct WalkResult {
     /// Where it ended.
     offset: usize,
     /// How many good frames lie before.
     frames: u64,
     /// Why it ended.
-    end: End,
+    end: WalkEnd,
 }
 
 /// What lies at the end of a walk.
-enum End {
+enum WalkEnd {
     /// A zero length word, or the end of the file.
     Clean,
     /// A frame that a power loss may have left.
-    Torn(Fault),
+    Torn(Mismatch),
     /// A frame that it cannot have left.
-    Damaged(Fault),
+    Damaged(Mismatch),
 }
 
 impl Scan {
@@ -90,40 +90,42 @@ impl Scan {
         content: &mut disk::Content,
         is_last: bool,
     ) -> Result<Tail, WalError> {
-        let Walk {
+        let WalkResult {
             offset,
             frames,
             end,
         } = self.walk(sequence, content);
-        let is_whole = matches!(end, End::Clean) && is_zero_from(content, offset);
+        let is_clean = matches!(end, WalkEnd::Clean) && is_zero_from(content, offset);
         let bytes = content.bytes();
-        let fault = match end {
-            End::Damaged(fault) => return Err(fault.at(path, offset as u64)),
-            _ if frames < HEAD_FRAMES => {
-                Fault::new("a complete segment header", "the end of the data")
+        let mismatch = match end {
+            WalkEnd::Damaged(mismatch) => return Err(mismatch.at(path, offset as u64)),
+            _ if frames < HEADER_FRAMES => {
+                Mismatch::new("a complete segment header", "the end of the data")
             }
-            End::Clean if is_whole => {
+            WalkEnd::Clean if is_clean => {
                 return Ok(Tail {
                     length: offset as u64,
                     torn: None,
                 });
             }
-            End::Clean => Fault::new("a frame (more data follows)", "a frame length of zero"),
-            End::Torn(fault) => fault,
+            WalkEnd::Clean => {
+                Mismatch::new("a frame (more data follows)", "a frame length of zero")
+            }
+            WalkEnd::Torn(mismatch) => mismatch,
         };
-        if !is_last || frames < HEAD_FRAMES {
-            return Err(fault.at(path, offset as u64));
+        if !is_last || frames < HEADER_FRAMES {
+            return Err(mismatch.at(path, offset as u64));
         }
-        if let Some(seed) = find_seed(bytes, offset) {
+        if let Some(crc_offset) = find_crc_record(bytes, offset) {
             let found = format!(
-                "{} (the CRC record at offset {seed} proves that this data had been fsynced)",
-                fault.found
+                "{} (the CRC record at offset {crc_offset} proves that this data had been fsynced)",
+                mismatch.found
             );
-            return Err(Fault { found, ..fault }.at(path, offset as u64));
+            return Err(Mismatch { found, ..mismatch }.at(path, offset as u64));
         }
         let torn = Some(format!(
             "expected {}, found {}",
-            fault.expected, fault.found
+            mismatch.expected, mismatch.found
         ));
         Ok(Tail {
             length: offset as u64,
@@ -142,27 +144,28 @@ impl Scan {
     }
 
     /// Takes in a segment's records up to the first place that is not a good frame.
-    fn walk(&mut self, sequence: u64, content: &mut disk::Content) -> Walk {
+    fn walk(&mut self, sequence: u64, content: &mut disk::Content) -> WalkResult {
         let bytes = &content.bytes().clone();
         let (mut offset, mut frames) = (0, 0);
         let end = loop {
             let (record, next) = match frame::read(bytes, offset) {
-                Place::End => break End::Clean,
-                Place::CutShort => {
-                    break End::Torn(Fault::new("a complete frame", "the end of the file"));
+                ParsedFrame::End => break WalkEnd::Clean,
+                ParsedFrame::Truncated => {
+                    break WalkEnd::Torn(Mismatch::new("a complete frame", "the end of the file"));
                 }
-                Place::Malformed(word) => {
+                ParsedFrame::Malformed(word) => {
                     let word = format!("{:016x}", word.swap_bytes());
-                    let fault = Fault::new("a valid frame length", word);
+                    let mismatch = Mismatch::new("a valid frame length", word);
                     // A record is never empty.
-                    let is_cut = frame::is_cut_before(bytes, offset + frame::LENGTH_BYTES + 1);
-                    break if is_cut {
-                        End::Torn(fault)
+                    let is_truncated =
+                        frame::is_truncated_before(bytes, offset + frame::LENGTH_BYTES + 1);
+                    break if is_truncated {
+                        WalkEnd::Torn(mismatch)
                     } else {
-                        End::Damaged(fault)
+                        WalkEnd::Damaged(mismatch)
                     };
                 }
-                Place::Frame { record, next } => (record, next),
+                ParsedFrame::Frame { record, next } => (record, next),
             };
             content.on_read(next - offset);
             let (body, end) = (record.start..next, record.end);
@@ -175,22 +178,23 @@ impl Scan {
                         offset: offset as u64,
                         checksum: before,
                     };
-                    if let Err(fault) = self.add_record(frames, content, position) {
-                        break End::Damaged(fault);
+                    if let Err(mismatch) = self.add_record(frames, content, position) {
+                        break WalkEnd::Damaged(mismatch);
                     }
                     self.checksum = Some(checksum);
                     frames += 1;
                     offset = next;
                 }
-                Err(fault)
-                    if frame::has_zero_sector(bytes, body) || frame::is_cut_before(bytes, end) =>
+                Err(mismatch)
+                    if frame::has_zero_sector(bytes, body)
+                        || frame::is_truncated_before(bytes, end) =>
                 {
-                    break End::Torn(fault);
+                    break WalkEnd::Torn(mismatch);
                 }
-                Err(fault) => break End::Damaged(fault),
+                Err(mismatch) => break WalkEnd::Damaged(mismatch),
             }
         };
-        Walk {
+        WalkResult {
             offset,
             frames,
             end,
@@ -200,52 +204,52 @@ impl Scan {
     fn add_record(
         &mut self,
         frames: u64,
-        content: Content,
+        content: RecordBody,
         position: Position,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), Mismatch> {
         match (frames, &content) {
-            (0, Content::Seed(_)) | (1, Content::Metadata(_)) | (HEAD_FRAMES.., _) => {}
+            (0, RecordBody::Crc(_)) | (1, RecordBody::Metadata(_)) | (HEADER_FRAMES.., _) => {}
             (0, _) => {
-                return Err(Fault::new(
+                return Err(Mismatch::new(
                     "a CRC record at the start of the segment",
                     "a different record type",
                 ));
             }
             _ => {
-                return Err(Fault::new(
+                return Err(Mismatch::new(
                     "a metadata record in the segment header",
                     "a different record type",
                 ));
             }
         }
-        self.last = Some(position);
+        self.last_record = Some(position);
         match content {
-            Content::Seed(_) => self.seed_offset = position.offset,
-            Content::Metadata(metadata) => match &self.metadata {
+            RecordBody::Crc(_) => self.crc_offset = position.offset,
+            RecordBody::Metadata(metadata) => match &self.metadata {
                 Some(first) if *first != metadata => {
-                    return Err(Fault::new(
+                    return Err(Mismatch::new(
                         "the same metadata as in the first segment",
                         "metadata of another member",
                     ));
                 }
                 _ => self.metadata = Some(metadata),
             },
-            Content::Entry(entry) => {
+            RecordBody::Entry(entry) => {
                 self.add_entry(Index(entry.index), Term(entry.term), position)?;
-                self.keep(entry);
+                self.cache_entry(entry);
             }
-            Content::State(state) => self.add_state(state)?,
-            Content::Snapshot(snapshot) => self.add_snapshot(snapshot, position),
+            RecordBody::State(state) => self.add_state(state)?,
+            RecordBody::Snapshot(snapshot) => self.add_snapshot(snapshot, position),
         }
         Ok(())
     }
 
     /// Keeps an entry in the place of all from its index on.
-    fn keep(&mut self, entry: Entry) {
+    fn cache_entry(&mut self, entry: Entry) {
         let first = self.entries.first().map_or(entry.index, |it| it.index);
-        let place = entry.index.checked_sub(first);
-        let place = place.filter(|place| *place <= self.entries.len() as u64);
-        self.entries.truncate(place.unwrap_or(0) as usize);
+        let slot = entry.index.checked_sub(first);
+        let slot = slot.filter(|slot| *slot <= self.entries.len() as u64);
+        self.entries.truncate(slot.unwrap_or(0) as usize);
         self.entries.push(entry);
     }
 
@@ -260,21 +264,21 @@ impl Scan {
         self.entries.retain(|entry| entry.index > snapshot.index);
         let (index, term) = (Index(snapshot.index), Term(snapshot.term));
         if self.log.is_restarted_by(index, term) {
-            self.pending.push(Pending {
+            self.pending.push(PendingSnapshot {
                 index,
                 term,
                 position,
-                before: None,
+                log_before: None,
             });
-            self.settle_pending();
+            self.commit_pending();
         }
         self.snapshots.push(snapshot);
     }
 
-    fn add_state(&mut self, state: HardState) -> Result<(), Fault> {
+    fn add_state(&mut self, state: HardState) -> Result<(), Mismatch> {
         let before = self.hard_state;
         if state.term < before.term || state.commit < before.commit {
-            return Err(Fault::new(
+            return Err(Mismatch::new(
                 format!(
                     "a hard state with at least term {} and commit index {}",
                     before.term, before.commit
@@ -283,12 +287,12 @@ impl Scan {
             ));
         }
         self.hard_state = state;
-        self.settle_pending();
+        self.commit_pending();
         Ok(())
     }
 
     /// Lets the last snapshot record hold that the commit index reaches.
-    fn settle_pending(&mut self) {
+    fn commit_pending(&mut self) {
         let commit = self.hard_state.commit;
         let Some(at) = self
             .pending
@@ -302,7 +306,7 @@ impl Scan {
             .drain(..=at)
             .next_back()
             .expect("the range ends with it");
-        if pending.before.is_none() {
+        if pending.log_before.is_none() {
             self.log.restart(pending.index, pending.term);
         }
     }
@@ -310,13 +314,14 @@ impl Scan {
     /// Takes back a snapshot record that the writer did not get to commit: its write was never finished. Either it is
     /// the last record, or entries that follow it reached the disk while the hard state did not. Answers where the
     /// log must be cut, since no writer can go on behind such a record.
-    pub(super) fn take_back_unfinished_snapshot(&mut self) -> Option<Position> {
-        let last = self.last;
-        let unfinished =
-            |pending: &Pending| pending.before.is_some() || Some(pending.position) == last;
+    pub(super) fn roll_back_unfinished_snapshot(&mut self) -> Option<Position> {
+        let last = self.last_record;
+        let unfinished = |pending: &PendingSnapshot| {
+            pending.log_before.is_some() || Some(pending.position) == last
+        };
         let at = self.pending.iter().position(unfinished)?;
         let pending = self.pending.drain(at..).next().expect("it is there");
-        if let Some(before) = pending.before {
+        if let Some(before) = pending.log_before {
             self.log = before;
         }
         self.entries.clear();
@@ -327,8 +332,12 @@ impl Scan {
     }
 
     /// An entry tells whether the writer went on from a pending snapshot or without it.
-    fn follow_pending(&mut self, index: Index) {
-        if self.pending.iter().any(|pending| pending.before.is_some()) {
+    fn resolve_pending(&mut self, index: Index) {
+        if self
+            .pending
+            .iter()
+            .any(|pending| pending.log_before.is_some())
+        {
             return;
         }
         let ahead = index > self.log.last().next();
@@ -337,17 +346,17 @@ impl Scan {
             .drain(..)
             .rfind(|pending| ahead && pending.index.next() == index);
         if let Some(mut pending) = followed {
-            pending.before = Some(self.log.clone());
+            pending.log_before = Some(self.log.clone());
             self.log.restart(pending.index, pending.term);
             self.pending.push(pending);
         }
     }
 
-    fn add_entry(&mut self, index: Index, term: Term, position: Position) -> Result<(), Fault> {
-        self.follow_pending(index);
+    fn add_entry(&mut self, index: Index, term: Term, position: Position) -> Result<(), Mismatch> {
+        self.resolve_pending(index);
         let replaced = self.log.term(index).filter(|&replaced| replaced != term);
         if let Some(replaced) = replaced.filter(|_| index.0 <= self.hard_state.commit) {
-            return Err(Fault::new(
+            return Err(Mismatch::new(
                 format!("committed entry {} to keep term {}", index.0, replaced.0),
                 format!("a conflicting entry with term {}", term.0),
             ));
@@ -355,11 +364,11 @@ impl Scan {
         self.log
             .add_entry(index, term, position)
             .map_err(|misplaced| match misplaced {
-                Misplaced::Gap(last) => Fault::new(
+                Misplaced::Gap(last) => Mismatch::new(
                     format!("entry {}", last.next().0),
                     format!("entry {} (the entries in between are missing)", index.0),
                 ),
-                Misplaced::TermGoesBack(before) => Fault::new(
+                Misplaced::TermGoesBack(before) => Mismatch::new(
                     format!("entry {} with a term of at least {}", index.0, before.0),
                     format!("term {}", term.0),
                 ),
@@ -379,15 +388,15 @@ fn is_zero_from(content: &mut disk::Content, offset: usize) -> bool {
 
 /// Looks behind a bad place for a seed that is followed by at least one record that continues its chain. Such a
 /// seed is written only after a sync of all before it.
-fn find_seed(bytes: &Bytes, bad: usize) -> Option<usize> {
+fn find_crc_record(bytes: &Bytes, bad: usize) -> Option<usize> {
     let end = frame::content_end(bytes);
     (bad + frame::LENGTH_BYTES..end).step_by(frame::LENGTH_BYTES).find(|&offset| {
         // A seed's record is 4 to 8 bytes: most places are out after one look.
         (4..=8).contains(&bytes[offset]) && {
-            let Place::Frame { record, next } = frame::read(bytes, offset) else { return false };
-            let Ok((Content::Seed(seed), _)) = record::decode(bytes.slice(record), None) else { return false };
-            let Place::Frame { record, .. } = frame::read(bytes, next) else { return false };
-            matches!(record::decode(bytes.slice(record), Some(seed)), Ok((content, _)) if !matches!(content, Content::Seed(_)))
+            let ParsedFrame::Frame { record, next } = frame::read(bytes, offset) else { return false };
+            let Ok((RecordBody::Crc(crc), _)) = record::decode(bytes.slice(record), None) else { return false };
+            let ParsedFrame::Frame { record, .. } = frame::read(bytes, next) else { return false };
+            matches!(record::decode(bytes.slice(record), Some(crc)), Ok((content, _)) if !matches!(content, RecordBody::Crc(_)))
         }
     })
 }

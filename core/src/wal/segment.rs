@@ -24,35 +24,35 @@ pub(super) struct Segment<F> {
     /// Bytes of whole frames that are written; what follows is zeros.
     pub(super) length: u64,
     /// The content as last read, until its memory is given back, and how much of it was written then.
-    pub(super) read: Option<(Content, usize)>,
+    pub(super) cached: Option<(Content, usize)>,
 }
 
 impl<F: DiskFile> Segment<F> {
     /// The whole content that is written, without a copy where the disk can map it.
     pub(super) fn content(&mut self) -> Result<Bytes, DiskError> {
         let length = usize::try_from(self.length).expect("a segment fits the address space");
-        let content = match self.read.take() {
+        let content = match self.cached.take() {
             Some((content, written)) if written == length => content,
             _ => self.file.content()?,
         };
         let found = content.bytes().len();
         if found < length {
-            return Err(self.shorter(found));
+            return Err(self.truncation_error(found));
         }
         // Cut before it is looked at: the bytes after the content change under the map.
         let bytes = content.bytes().slice(..length);
-        self.read = Some((content, length));
+        self.cached = Some((content, length));
         Ok(bytes)
     }
 
     /// Gives back the memory of what was read. Who still holds some of it has it read again when it is looked at.
     pub(super) fn release(&mut self) {
-        if let Some((mut content, _)) = self.read.take() {
+        if let Some((mut content, _)) = self.cached.take() {
             content.release();
         }
     }
 
-    fn shorter(&self, found: usize) -> DiskError {
+    fn truncation_error(&self, found: usize) -> DiskError {
         DiskError {
             operation: "read",
             path: self.path.clone(),
@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_etcds() {
+    fn names_match_etcd() {
         assert_eq!(name(0, Index(0)), "0000000000000000-0000000000000000.wal");
         assert_eq!(
             name(10, Index(0x1a2b)),

@@ -18,8 +18,8 @@ use quorate_proto::raftpb::Entry;
 use quorate_proto::walpb;
 
 use super::error::WalError;
-use super::frame::{self, Place};
-use super::record::{self, Content, Fault};
+use super::frame::{self, ParsedFrame};
+use super::record::{self, Mismatch, RecordBody};
 use super::{Options, segment};
 use crate::disk::{Disk, DiskFile, remove_on_error, write_synced};
 
@@ -27,7 +27,7 @@ use crate::disk::{Disk, DiskFile, remove_on_error, write_synced};
 const PAYLOAD_KEY: u8 = 0x22;
 const UNKNOWN_KEY: u8 = 0x7a;
 
-const FILLING: u8 = b'_';
+const FILLER: u8 = b'_';
 const PATCH_BYTES: usize = 4;
 
 /// CRC-32C's polynomial, lowest bit last.
@@ -50,7 +50,7 @@ pub fn skip_entry<D: Disk>(
         }
         let path = options.path(&name);
         let content = disk.open(&path)?.read()?;
-        let (changed, found) = without(&content, entry, &path)?;
+        let (changed, found) = blank_in_segment(&content, entry, &path)?;
         if found == 0 {
             continue;
         }
@@ -67,11 +67,15 @@ pub fn skip_entry<D: Disk>(
 }
 
 /// A segment in which the entry has no content, and how many records that has changed.
-fn without(segment: &Bytes, entry: &Entry, path: &str) -> Result<(Vec<u8>, usize), WalError> {
+fn blank_in_segment(
+    segment: &Bytes,
+    entry: &Entry,
+    path: &str,
+) -> Result<(Vec<u8>, usize), WalError> {
     let mut changed = Vec::new();
-    let (mut offset, mut chain, mut found) = (0, 0, 0);
-    while let Place::Frame { record, next } = frame::read(segment, offset) {
-        let fault = |fault: Fault| fault.at(path, offset as u64);
+    let (mut offset, mut running_crc, mut found) = (0, 0, 0);
+    while let ParsedFrame::Frame { record, next } = frame::read(segment, offset) {
+        let fault = |fault: Mismatch| fault.at(path, offset as u64);
         let Ok(read) = walpb::Record::decode(segment.slice(record.clone())) else {
             break;
         };
@@ -81,12 +85,14 @@ fn without(segment: &Bytes, entry: &Entry, path: &str) -> Result<(Vec<u8>, usize
                 changed = segment.to_vec();
             }
             let payload = entry.payload().len();
-            blank(&mut changed[record.clone()], payload, chain, read.crc).map_err(fault)?;
+            blank_payload(&mut changed[record.clone()], payload, running_crc, read.crc)
+                .map_err(fault)?;
             let blanked = Bytes::copy_from_slice(&changed[record]);
-            match record::decode(blanked, Some(chain)).map_err(fault)? {
-                (Content::Entry(Entry { data: None, .. }), checksum) if checksum == read.crc => {}
+            match record::decode(blanked, Some(running_crc)).map_err(fault)? {
+                (RecordBody::Entry(Entry { data: None, .. }), checksum) if checksum == read.crc => {
+                }
                 (other, _) => {
-                    return Err(fault(Fault::new(
+                    return Err(fault(Mismatch::new(
                         "an entry without data",
                         format!("{other:?}"),
                     )));
@@ -94,7 +100,7 @@ fn without(segment: &Bytes, entry: &Entry, path: &str) -> Result<(Vec<u8>, usize
             }
             found += 1;
         }
-        (offset, chain) = (next, read.crc);
+        (offset, running_crc) = (next, read.crc);
     }
     Ok((changed, found))
 }
@@ -104,34 +110,39 @@ fn is_same(data: &Bytes, entry: &Entry) -> bool {
 }
 
 /// Replaces the payload that a record ends with. The checksum was `before`, and is `after` again behind it.
-fn blank(record: &mut [u8], payload: usize, before: u32, after: u32) -> Result<(), Fault> {
+fn blank_payload(
+    record: &mut [u8],
+    payload: usize,
+    before: u32,
+    after: u32,
+) -> Result<(), Mismatch> {
     let key = record
         .len()
         .checked_sub(payload + prost::length_delimiter_len(payload) + 1)
         .filter(|key| record[*key] == PAYLOAD_KEY && payload >= PATCH_BYTES)
         .ok_or_else(|| {
-            Fault::new(
+            Mismatch::new(
                 "an entry that ends with a payload of at least 4 bytes",
                 format!("{payload} bytes"),
             )
         })?;
     record[key] = UNKNOWN_KEY;
     let patch = record.len() - PATCH_BYTES;
-    record[patch - (payload - PATCH_BYTES)..patch].fill(FILLING);
+    record[patch - (payload - PATCH_BYTES)..patch].fill(FILLER);
     let data = data_of(record)?;
     let reached = crc32c::crc32c_append(before, &data[..data.len() - PATCH_BYTES]);
-    record[patch..].copy_from_slice(&bridge(reached, after));
+    record[patch..].copy_from_slice(&forge_crc(reached, after));
     Ok(())
 }
 
-fn data_of(record: &[u8]) -> Result<Bytes, Fault> {
+fn data_of(record: &[u8]) -> Result<Bytes, Mismatch> {
     let read = walpb::Record::decode(record);
-    let read = read.map_err(|error| Fault::new("a record", error.to_string()))?;
+    let read = read.map_err(|error| Mismatch::new("a record", error.to_string()))?;
     Ok(read.data.unwrap_or_default())
 }
 
 /// The four bytes that lead from one checksum to another: the wanted state of the register, taken back bit by bit.
-fn bridge(from: u32, to: u32) -> [u8; PATCH_BYTES] {
+fn forge_crc(from: u32, to: u32) -> [u8; PATCH_BYTES] {
     let mut register = !to;
     for _ in 0..u32::BITS {
         register = if register >> 31 == 1 {
@@ -151,8 +162,8 @@ mod tests {
 
     proptest! {
         #[test]
-        fn four_bytes_lead_from_any_checksum_to_any_other(from in any::<u32>(), to in any::<u32>()) {
-            prop_assert_eq!(crc32c::crc32c_append(from, &bridge(from, to)), to);
+        fn four_bytes_can_force_any_crc(from in any::<u32>(), to in any::<u32>()) {
+            prop_assert_eq!(crc32c::crc32c_append(from, &forge_crc(from, to)), to);
         }
     }
 }

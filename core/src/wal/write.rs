@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quorate_proto::raftpb::{ConfState, HardState};
 
 use super::error::WalError;
-use super::log::{Log, Position};
+use super::log::{EntryIndex, Position};
 use super::record::{ENTRY_OVERHEAD_BYTES, Encoder, STATE_BYTES_MAX};
 use super::segment::{self, Segment};
 use super::{Metadata, Options};
@@ -16,16 +16,16 @@ use crate::museum::{self, Bug};
 use crate::types::{Index, Term};
 
 /// A segment that the driver prepares ahead.
-const SPARE_ORDERED: &str = "0.tmp";
+const SPARE_PREALLOCATED: &str = "0.tmp";
 
 /// A segment that the writer makes itself when none is ready; another name, since the ordered one may be on its way.
-const SPARE_OWN: &str = "1.tmp";
+const SPARE_FALLBACK: &str = "1.tmp";
 
 /// Whether Quorate or etcd gives this name to a temporary file in the WAL directory. The directory
 /// may hold the operator's files too.
 pub(super) fn is_temporary(name: &str) -> bool {
     let rewritten = name.strip_suffix(".tmp").and_then(segment::parse_name);
-    matches!(name, SPARE_ORDERED | SPARE_OWN) || rewritten.is_some()
+    matches!(name, SPARE_PREALLOCATED | SPARE_FALLBACK) || rewritten.is_some()
 }
 
 /// The log of one member, open for appending.
@@ -50,16 +50,16 @@ pub struct Wal<D: Disk> {
     /// The last snapshot record that was appended.
     pub(super) snapshot_appended: Index,
     /// Where the entries lie.
-    pub(super) log: Log,
+    pub(super) log: EntryIndex,
     /// Bytes of all frames that were given to the disk since the log was opened.
     pub(super) bytes_written: u64,
     /// Bytes of the active segment's head; 0 if it was not looked for.
-    pub(super) head_bytes: u64,
+    pub(super) header_bytes: u64,
     /// Whether the file holds writes that no sync covers yet.
     pub(super) dirty: bool,
     /// Whether a sync has covered frames of this segment since the last seed in it, so that the next batch begins
     /// with a seed.
-    pub(super) seed_due: bool,
+    pub(super) crc_due: bool,
     /// The failure that ended writing. Nothing is known of the files after it.
     pub(super) failed: Option<WalError>,
 }
@@ -70,7 +70,7 @@ pub(super) enum Spare<F> {
     /// Not asked for.
     None,
     /// [`Wal::needs_segment`] has asked for it.
-    Ordered,
+    Requested,
     /// It could not be prepared, and is not requested again until the next segment.
     Failed,
     /// There.
@@ -80,7 +80,7 @@ pub(super) enum Spare<F> {
 /// A file that the log will need: create it with [`Disk::create`] and sync it, off the writer's thread, then hand
 /// it to [`Wal::supply_segment`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SegmentOrder {
+pub struct SegmentRequest {
     /// Its path.
     pub path: String,
     /// Its length.
@@ -97,7 +97,7 @@ pub struct Purge<F> {
 
 impl<F> Purge<F> {
     /// How many are still there.
-    pub fn left(&self) -> usize {
+    pub fn remaining(&self) -> usize {
         self.segments.len()
     }
 
@@ -132,7 +132,7 @@ impl<D: Disk> Wal<D> {
         }
         let metadata = metadata.encode();
         let mut encoder = Encoder::new(0);
-        encoder.seed();
+        encoder.crc_record();
         encoder.metadata(&metadata);
         let origin = SnapshotRecord {
             index: Index(0),
@@ -141,14 +141,14 @@ impl<D: Disk> Wal<D> {
         };
         encoder.snapshot(&origin);
         let path = options.path(&segment::name(0, Index(0)));
-        let temporary = options.path(SPARE_OWN);
+        let temporary = options.path(SPARE_FALLBACK);
         let file = remove_on_error(&mut disk, &temporary, |disk| {
             let file = disk.create(&temporary, options.segment_bytes)?;
             activate(disk, file, encoder.frames(), &temporary, &path)
         })?;
         disk.sync_directory(&options.directory)?;
 
-        let mut log = Log::default();
+        let mut log = EntryIndex::default();
         log.begin_after(Index(0), Term(0));
         let length = encoder.frames().len() as u64;
         encoder.clear();
@@ -158,7 +158,7 @@ impl<D: Disk> Wal<D> {
             path,
             file,
             length,
-            read: None,
+            cached: None,
         };
         Ok(Self {
             disk,
@@ -169,12 +169,12 @@ impl<D: Disk> Wal<D> {
             metadata,
             hard_state: HardState::default(),
             bytes_written: 0,
-            head_bytes: length,
+            header_bytes: length,
             snapshot_durable: Index(0),
             snapshot_appended: Index(0),
             log,
             dirty: false,
-            seed_due: false,
+            crc_due: false,
             failed: None,
         })
     }
@@ -191,13 +191,13 @@ impl<D: Disk> Wal<D> {
             return Ok(());
         }
         let full = self.position() + encoded_bytes_max(write) > self.options.segment_bytes;
-        if full && self.position() > self.head_bytes {
-            let result = self.cut();
-            self.keep_failure(result)?;
+        if full && self.position() > self.header_bytes {
+            let result = self.roll_over();
+            self.record_failure(result)?;
         }
-        if self.seed_due {
-            self.encoder.seed();
-            self.seed_due = false;
+        if self.crc_due {
+            self.encoder.crc_record();
+            self.crc_due = false;
         }
         if let Some(snapshot) = &write.snapshot {
             self.append_snapshot(snapshot, write.hard_state.unwrap_or(self.hard_state));
@@ -232,26 +232,26 @@ impl<D: Disk> Wal<D> {
     pub fn flush(&mut self) -> Result<(), WalError> {
         self.check_failed()?;
         let result = self.try_flush();
-        self.keep_failure(result)
+        self.record_failure(result)
     }
 
     /// Writes what was appended and makes everything durable. What was appended before is safe when this returns.
     pub fn sync(&mut self) -> Result<(), WalError> {
         self.check_failed()?;
         let result = self.try_sync();
-        self.keep_failure(result)
+        self.record_failure(result)
     }
 
     /// Asks, once per segment, for the next one, when it is time to prepare it. Without an answer the log makes its
     /// own when it must, and the writer waits for that.
-    pub fn needs_segment(&mut self) -> Option<SegmentOrder> {
+    pub fn needs_segment(&mut self) -> Option<SegmentRequest> {
         let due = self.position() >= self.options.segment_bytes / 4;
         if !due || !matches!(self.spare, Spare::None) || self.failed.is_some() {
             return None;
         }
-        self.spare = Spare::Ordered;
-        Some(SegmentOrder {
-            path: self.options.path(SPARE_ORDERED),
+        self.spare = Spare::Requested;
+        Some(SegmentRequest {
+            path: self.options.path(SPARE_PREALLOCATED),
             length: self.options.segment_bytes,
         })
     }
@@ -274,17 +274,17 @@ impl<D: Disk> Wal<D> {
     /// are left. The log never goes behind the last snapshot record that recovery could begin at, whatever `index`
     /// is. Answers how many segments went.
     pub fn purge_before(&mut self, index: Index, keep: usize) -> Result<usize, WalError> {
-        let mut purge = self.leave_before(index, keep)?;
-        let count = purge.left();
-        while purge.left() > 0 {
+        let mut purge = self.detach_before(index, keep)?;
+        let count = purge.remaining();
+        while purge.remaining() > 0 {
             let removed = purge.step(&mut self.disk);
-            self.keep_failure(removed.map_err(WalError::from))?;
+            self.record_failure(removed.map_err(WalError::from))?;
         }
         Ok(count)
     }
 
     /// The same, but the files are left to the caller to remove.
-    pub fn leave_before(&mut self, index: Index, keep: usize) -> Result<Purge<D::File>, WalError> {
+    pub fn detach_before(&mut self, index: Index, keep: usize) -> Result<Purge<D::File>, WalError> {
         self.check_failed()?;
         let index = index.min(self.snapshot_durable);
         // Recovery from a snapshot at `index` begins in the last segment whose first index is not above it.
@@ -359,7 +359,7 @@ impl<D: Disk> Wal<D> {
         self.failed.clone().map_or(Ok(()), Err)
     }
 
-    fn keep_failure<T>(&mut self, result: Result<T, WalError>) -> Result<T, WalError> {
+    fn record_failure<T>(&mut self, result: Result<T, WalError>) -> Result<T, WalError> {
         if let Err(error) = &result {
             self.failed = Some(error.clone());
         }
@@ -381,7 +381,7 @@ impl<D: Disk> Wal<D> {
         }
         let segment = self.segments.last_mut().expect("a log has a segment");
         #[cfg(feature = "museum")]
-        segment.write_end_again(&self.log)?;
+        segment.rewrite_tail(&self.log)?;
         segment
             .file
             .write_at(segment.length, self.encoder.frames())?;
@@ -402,7 +402,7 @@ impl<D: Disk> Wal<D> {
                 synced => synced?,
             }
             self.dirty = false;
-            self.seed_due = true;
+            self.crc_due = true;
         }
         if self.hard_state.commit >= self.snapshot_appended.0 {
             self.snapshot_durable = self.snapshot_appended;
@@ -412,9 +412,9 @@ impl<D: Disk> Wal<D> {
 
     /// Leaves the active segment for a new one. Everything in the old one is durable before the new one has a name,
     /// and its head and name are before anything is appended to it.
-    fn cut(&mut self) -> Result<(), WalError> {
+    fn roll_over(&mut self) -> Result<(), WalError> {
         self.try_sync()?;
-        self.encoder.seed();
+        self.encoder.crc_record();
         self.encoder.metadata(&self.metadata);
         if !self.hard_state.is_empty() {
             self.encoder.hard_state(&self.hard_state);
@@ -431,30 +431,30 @@ impl<D: Disk> Wal<D> {
         }
         let length = self.encoder.frames().len() as u64;
         self.encoder.clear();
-        self.seed_due = false;
-        self.head_bytes = length;
+        self.crc_due = false;
+        self.header_bytes = length;
         self.segments.push(Segment {
             sequence,
             first,
             path,
             file,
             length,
-            read: None,
+            cached: None,
         });
         Ok(())
     }
 
     /// Turns the preallocated file into the segment `path`, if there is such a file.
     fn activate_spare(&mut self, path: &str) -> Result<Option<D::File>, DiskError> {
-        if matches!(self.spare, Spare::Ordered) {
+        if matches!(self.spare, Spare::Requested) {
             return Ok(None);
         }
         let Spare::Ready(file) = std::mem::replace(&mut self.spare, Spare::None) else {
             return Ok(None);
         };
-        let (spare, head) = (self.options.path(SPARE_ORDERED), self.encoder.frames());
+        let (spare, header) = (self.options.path(SPARE_PREALLOCATED), self.encoder.frames());
         let activated = remove_on_error(&mut self.disk, &spare, |disk| {
-            activate(disk, file, head, &spare, path)
+            activate(disk, file, header, &spare, path)
         });
         match activated {
             // An operator or a cleanup job removed it.
@@ -465,12 +465,12 @@ impl<D: Disk> Wal<D> {
 
     /// Allocates the segment `path` while the writer waits.
     fn create_segment(&mut self, path: &str) -> Result<D::File, DiskError> {
-        let (temporary, head) = (self.options.path(SPARE_OWN), self.encoder.frames());
+        let (temporary, header) = (self.options.path(SPARE_FALLBACK), self.encoder.frames());
         let mut retries = 0;
         loop {
             let created = remove_on_error(&mut self.disk, &temporary, |disk| {
                 let file = disk.create(&temporary, self.options.segment_bytes)?;
-                activate(disk, file, head, &temporary, path)
+                activate(disk, file, header, &temporary, path)
             });
             let is_full = matches!(&created, Err(error) if error.kind == DiskErrorKind::Full);
             if !is_full || !self.disk.wait_for_space(retries) {
@@ -485,11 +485,11 @@ impl<D: Disk> Wal<D> {
 fn activate<D: Disk>(
     disk: &mut D,
     mut file: D::File,
-    head: &[u8],
+    header: &[u8],
     temporary: &str,
     path: &str,
 ) -> Result<D::File, DiskError> {
-    file.write_at(0, head)?;
+    file.write_at(0, header)?;
     file.sync()?;
     disk.rename(temporary, path)?;
     Ok(file)

@@ -12,18 +12,18 @@ impl Hub {
         let mut rows_left = PULL_ROWS_MAX;
         loop {
             let stream = self.streams.get_mut(&id)?;
-            if let Some(part) = stream.parts.pop_front() {
-                return Some(part);
+            if let Some(fragment) = stream.fragments.pop_front() {
+                return Some(fragment);
             }
             let response = match stream.pop()? {
-                Item::Control(response) => Some(*response),
-                Item::Progress { watcher, revision } => self.progress(watcher, revision),
-                Item::Events(key) if rows_left == 0 => {
+                QueueItem::Control(response) => Some(*response),
+                QueueItem::Progress { watcher, revision } => self.progress(watcher, revision),
+                QueueItem::Events(key) if rows_left == 0 => {
                     stream.push_front(key);
-                    self.list(id);
+                    self.mark_ready(id);
                     return None;
                 }
-                Item::Events(key) => self.serve(id, key, view, &mut rows_left),
+                QueueItem::Events(key) => self.serve(id, key, view, &mut rows_left),
             };
             if response.is_some() {
                 return response;
@@ -32,16 +32,16 @@ impl Hub {
     }
 
     /// Shows live watchers what is new in the store.
-    pub(super) fn follow(&mut self, view: &View) {
+    pub(super) fn dispatch_new_revisions(&mut self, view: &View) {
         if view.revision().0 <= self.revision {
-            self.lags = false;
+            self.lagging = false;
             return;
         }
         // Pinned before anything is read, so that what comes after these rows cannot go before the next call.
         let pin = view.pin_current();
         let target = pin.revision.0;
         if self.index.is_empty() {
-            self.skip_to_present(view);
+            self.skip_to_current(view);
             self.pin = None;
             return;
         }
@@ -49,54 +49,54 @@ impl Hub {
             self.recent.clear();
         }
         #[cfg(feature = "museum")]
-        self.after_a_snapshot();
+        self.inject_snapshot_bugs();
         let first = self.revision + 1;
-        let (rows, next) = events::revisions(view, first, target, ADVANCE_ROWS_MAX);
+        let (rows, next) = events::read_revisions(view, first, target, ADVANCE_ROWS_MAX);
         let pinned = self
             .pin
             .as_ref()
             .is_some_and(|pin| pin.holds() && pin.revision.0 < first);
         let compacted = view.compact_revision().0;
         if !pinned && first < compacted {
-            self.lose_history(compacted);
-            self.lags = true;
+            self.on_history_lost(compacted);
+            self.lagging = true;
             return;
         }
         let mut found = Vec::new();
         for row in rows {
             found.clear();
             self.index.find(row.key(), &mut found);
-            self.show(view, row, &found);
+            self.dispatch_row(view, row, &found);
         }
         self.revision = next - 1;
-        self.lags = self.revision < target;
-        if !self.lags {
+        self.lagging = self.revision < target;
+        if !self.lagging {
             self.pin = Some(pin);
         }
     }
 
     /// Goes to the present without looking at what came meanwhile: for a hub without live watchers.
-    pub(super) fn skip_to_present(&mut self, view: &View) {
+    pub(super) fn skip_to_current(&mut self, view: &View) {
         assert!(self.index.is_empty(), "nobody misses what is skipped");
         let pin = view.pin_current();
         self.revision = self.revision.max(pin.revision.0);
         self.pin = Some(pin);
-        self.lags = false;
+        self.lagging = false;
         self.recent.clear();
     }
 
     /// Gives a watcher that has been shown everything below some revision its place.
-    pub(super) fn settle(&mut self, key: WatcherKey) {
+    pub(super) fn sync_or_queue(&mut self, key: WatcherKey) {
         let watcher = self
             .watchers
             .get_mut(&key)
             .expect("only a watcher that exists is settled");
-        let Feed::Behind(next) = watcher.feed else {
+        let WatchState::Behind(next) = watcher.state else {
             panic!("a watcher is settled when it is behind")
         };
         if next > self.revision {
-            watcher.first = next;
-            watcher.feed = Feed::Live(VecDeque::new());
+            watcher.first_revision = next;
+            watcher.state = WatchState::Live(VecDeque::new());
             self.index.insert(&watcher.keys, key);
         } else {
             self.queue(key);
@@ -105,16 +105,21 @@ impl Hub {
 
     /// The store was replaced by one that has forgotten what live watchers have not been shown. They are behind now,
     /// and will be told when they are pulled; watches of later revisions miss nothing.
-    fn lose_history(&mut self, compacted: i64) {
-        let shown = self.revision;
-        let next = |watcher: &Watcher| watcher.next().unwrap_or(watcher.first.max(shown + 1));
-        let losing: Vec<_> = (self.watchers.iter())
+    fn on_history_lost(&mut self, compacted: i64) {
+        let dispatched = self.revision;
+        let next = |watcher: &Watcher| {
+            watcher
+                .next_revision()
+                .unwrap_or(watcher.first_revision.max(dispatched + 1))
+        };
+        let affected: Vec<_> = (self.watchers.iter())
             .filter(|(_, watcher)| {
-                matches!(watcher.feed, Feed::Live(_)) && watcher.first.max(shown + 1) < compacted
+                matches!(watcher.state, WatchState::Live(_))
+                    && watcher.first_revision.max(dispatched + 1) < compacted
             })
             .map(|(key, watcher)| (*key, next(watcher)))
             .collect();
-        for (key, next) in losing {
+        for (key, next) in affected {
             self.fall_behind(key, next);
             self.queue(key);
         }
@@ -123,35 +128,35 @@ impl Hub {
     }
 
     /// Lets the live watchers of a row's key have its event.
-    fn show(&mut self, view: &View, row: StoredRow, found: &[WatcherKey]) {
-        let takes = |key: &&WatcherKey| {
+    fn dispatch_row(&mut self, view: &View, row: StoredRow, found: &[WatcherKey]) {
+        let is_interested = |key: &&WatcherKey| {
             let watcher = &self.watchers[key];
-            watcher.first <= row.main && watcher.wants(row.tombstone)
+            watcher.first_revision <= row.main && watcher.passes_filters(row.tombstone)
         };
-        let takers: Vec<_> = found.iter().filter(takes).copied().collect();
-        if takers.is_empty() {
+        let recipients: Vec<_> = found.iter().filter(is_interested).copied().collect();
+        if recipients.is_empty() {
             return;
         }
         let main = row.main;
-        let event = events::event_of(row);
-        let wanted = takers.iter().any(|key| self.watchers[key].prev_kv);
-        let previous = if wanted {
+        let event = events::to_event(row);
+        let needs_prev_kv = recipients.iter().any(|key| self.watchers[key].prev_kv);
+        let previous = if needs_prev_kv {
             events::previous(view, &event)
         } else {
             None
         };
-        let room = RECENT_RESPONSES.saturating_mul(self.config.response_bytes_max);
-        let bytes_max = RECENT_BYTES_MAX.min(room);
+        let cache_bytes = RECENT_RESPONSES.saturating_mul(self.config.response_bytes_max);
+        let bytes_max = RECENT_BYTES_MAX.min(cache_bytes);
         let number = self.recent.push(event, previous, bytes_max);
-        for key in takers {
+        for key in recipients {
             let watcher = self
                 .watchers
                 .get_mut(&key)
                 .expect("an indexed watcher exists");
-            let Feed::Live(pending) = &mut watcher.feed else {
+            let WatchState::Live(pending) = &mut watcher.state else {
                 panic!("an indexed watcher is live")
             };
-            pending.push_back(Pending { main, number });
+            pending.push_back(PendingEvent { main, number });
             self.pending += 1;
             if pending.len() > PENDING_MAX {
                 let next = pending[0].main;
@@ -164,11 +169,11 @@ impl Hub {
     /// Makes a live watcher one that reads the history itself.
     pub(super) fn fall_behind(&mut self, key: WatcherKey, next: i64) {
         let watcher = self.watchers.get_mut(&key).expect("a live watcher exists");
-        let Feed::Live(pending) = &watcher.feed else {
+        let WatchState::Live(pending) = &watcher.state else {
             panic!("only a live watcher falls behind")
         };
         self.pending -= pending.len();
-        watcher.feed = Feed::Behind(next);
+        watcher.state = WatchState::Behind(next);
         self.index.remove(&watcher.keys, key);
     }
 
@@ -181,7 +186,7 @@ impl Hub {
         if !watcher.queued {
             watcher.queued = true;
             let id = watcher.stream;
-            self.say(id, Item::Events(key));
+            self.enqueue(id, QueueItem::Events(key));
         }
     }
 
@@ -196,11 +201,11 @@ impl Hub {
             // A watch that was cancelled meanwhile hears nothing.
             let watcher = self.watchers.get_mut(&key)?;
             watcher.progress_queued = false;
-            if matches!(watcher.feed, Feed::Compacted) {
+            if matches!(watcher.state, WatchState::Compacted) {
                 return None;
             }
             assert!(
-                watcher.next().is_none_or(|next| next > revision),
+                watcher.next_revision().is_none_or(|next| next > revision),
                 "progress does not overtake events"
             );
             watch_id = watcher.id;
@@ -223,26 +228,26 @@ impl Hub {
         // A watcher that was cancelled meanwhile has no turn.
         let watcher = self.watchers.get_mut(&key)?;
         watcher.queued = false;
-        let response = match watcher.next() {
-            Some(next) if next <= barrier => match watcher.feed {
-                Feed::Live(_) => self.take_pending(key, barrier, view, rows_left),
+        let response = match watcher.next_revision() {
+            Some(next) if next <= barrier => match watcher.state {
+                WatchState::Live(_) => self.take_pending(key, barrier, view, rows_left),
                 _ => self.catch_up(key, barrier, view, rows_left),
             },
             _ => None,
         };
         let watcher = self.watchers.get_mut(&key).expect("a turn ends no watcher");
         let stream = self.streams.get_mut(&id).expect("a turn ends no stream");
-        if let Some(next) = watcher.next() {
+        if let Some(next) = watcher.next_revision() {
             watcher.queued = true;
-            stream.push_again(key, next);
+            stream.requeue(key, next);
         }
         let response = response?;
-        watcher.quiet &= response.events.is_empty();
+        watcher.idle &= response.events.is_empty();
         if !watcher.fragment {
             return Some(response);
         }
-        stream.parts = stream::fragments(response, self.config.response_bytes_max);
-        stream.parts.pop_front()
+        stream.fragments = stream::fragments(response, self.config.response_bytes_max);
+        stream.fragments.pop_front()
     }
 
     /// What waits for a live watcher.
@@ -257,7 +262,7 @@ impl Hub {
             .watchers
             .get_mut(&key)
             .expect("it is this watcher's turn");
-        let Feed::Live(pending) = &mut watcher.feed else {
+        let WatchState::Live(pending) = &mut watcher.state else {
             panic!("only a live watcher has pending events")
         };
         let next = pending.front()?;
@@ -283,7 +288,7 @@ impl Hub {
             pending.pop_front();
             self.pending -= 1;
         }
-        let revision = batch.last;
+        let revision = batch.last_revision;
         Some(pb::WatchResponse {
             watch_id: watcher.id,
             events: batch.events,
@@ -303,16 +308,16 @@ impl Hub {
             .watchers
             .get_mut(&key)
             .expect("it is this watcher's turn");
-        let Feed::Behind(first) = watcher.feed else {
+        let WatchState::Behind(first) = watcher.state else {
             panic!("only a watcher that is behind catches up")
         };
         let last = self.revision.min(barrier);
-        let (rows, mut next) = events::revisions(view, first, last, *rows_left);
+        let (rows, mut next) = events::read_revisions(view, first, last, *rows_left);
         *rows_left = rows_left.saturating_sub(rows.len().max(1));
         // Asked after reading: had rows gone before they were read, it would show.
         let compacted = view.compact_revision().0;
         if first < compacted && !museum::strikes(Bug::SlowWatchSkips) {
-            watcher.feed = Feed::Compacted;
+            watcher.state = WatchState::Compacted;
             self.compacted += 1;
             let canceled = pb::WatchResponse {
                 watch_id: watcher.id,
@@ -326,7 +331,7 @@ impl Hub {
         }
         let mut batch = Batch::new(self.config.response_bytes_max);
         for row in rows {
-            if !watcher.wants(row.tombstone) || !watcher.keys.contains(row.key()) {
+            if !watcher.passes_filters(row.tombstone) || !watcher.keys.contains(row.key()) {
                 continue;
             }
             if !batch.accepts(row.main) {
@@ -334,7 +339,7 @@ impl Hub {
                 break;
             }
             let main = row.main;
-            let mut event = events::event_of(row);
+            let mut event = events::to_event(row);
             if watcher.prev_kv {
                 event.prev_kv = events::previous(view, &event);
             }
@@ -343,10 +348,10 @@ impl Hub {
         if next > first + 1 && next <= last && museum::strikes(Bug::RevisionDeliveredTwice) {
             next -= 1;
         }
-        watcher.feed = Feed::Behind(next);
+        watcher.state = WatchState::Behind(next);
         let watch_id = watcher.id;
         if next > self.revision {
-            self.settle(key);
+            self.sync_or_queue(key);
         }
         // All of this watch up to here is in this response and those before it. etcd reports the
         // store's revision instead, so a client that resumes from the header skips the rest.
@@ -363,7 +368,7 @@ impl Hub {
 pub(super) struct Batch {
     events: Vec<mvccpb::Event>,
     /// The revision of the last event.
-    last: i64,
+    last_revision: i64,
     revisions: usize,
     bytes_left: usize,
 }
@@ -372,7 +377,7 @@ impl Batch {
     pub(super) fn new(bytes_max: usize) -> Self {
         Self {
             events: Vec::new(),
-            last: 0,
+            last_revision: 0,
             revisions: 0,
             bytes_left: bytes_max,
         }
@@ -380,12 +385,13 @@ impl Batch {
 
     /// Whether an event of this revision may come in: one that has begun goes in whole.
     pub(super) fn accepts(&self, main: i64) -> bool {
-        main == self.last || (self.revisions < RESPONSE_REVISIONS_MAX && self.bytes_left > 0)
+        main == self.last_revision
+            || (self.revisions < RESPONSE_REVISIONS_MAX && self.bytes_left > 0)
     }
 
     pub(super) fn add(&mut self, main: i64, event: mvccpb::Event) {
-        self.revisions += usize::from(main != self.last);
-        self.last = main;
+        self.revisions += usize::from(main != self.last_revision);
+        self.last_revision = main;
         self.bytes_left = self
             .bytes_left
             .saturating_sub(prost::Message::encoded_len(&event));

@@ -10,7 +10,7 @@ use crate::mvcc::{Row, StoredRow, View};
 use crate::types::Revision;
 
 /// The event of a row.
-pub(super) fn event_of(row: StoredRow) -> mvccpb::Event {
+pub(super) fn to_event(row: StoredRow) -> mvccpb::Event {
     let row = Row::from(row);
     let mut kv = mvccpb::KeyValue::decode(row.key_value).expect("the store reads what it wrote");
     let mut kind = EventType::Put;
@@ -32,8 +32,8 @@ pub(super) fn event_of(row: StoredRow) -> mvccpb::Event {
 /// The key as it was before an event; nothing for a creation, or when that revision is compacted.
 pub(super) fn previous(view: &View, event: &mvccpb::Event) -> Option<mvccpb::KeyValue> {
     let kv = event.kv.as_ref().expect("an event has a key");
-    let creates = event.r#type == EventType::Put as i32 && kv.create_revision == kv.mod_revision;
-    if creates {
+    let is_create = event.r#type == EventType::Put as i32 && kv.create_revision == kv.mod_revision;
+    if is_create {
         None
     } else {
         view.get_before(&kv.key, Revision(kv.mod_revision))
@@ -42,7 +42,7 @@ pub(super) fn previous(view: &View, event: &mvccpb::Event) -> Option<mvccpb::Key
 
 /// The rows of the revisions from `first` to `last`, of which about `rows_max` are read: the last revision is whole.
 /// Also the first revision that was not read.
-pub(super) fn revisions(
+pub(super) fn read_revisions(
     view: &View,
     first: i64,
     last: i64,
@@ -57,10 +57,10 @@ pub(super) fn revisions(
             .expect("rows_max is not zero");
         next = next.min(main + 1);
         // The last revision may go on.
-        let mut cut = main <= last;
-        while cut {
+        let mut incomplete = main <= last;
+        while incomplete {
             let more = view.stored_history((main, sub + 1), rows_max);
-            cut = more.len() == rows_max && more.iter().all(|row| row.main == main);
+            incomplete = more.len() == rows_max && more.iter().all(|row| row.main == main);
             sub = more.last().map_or(sub, |row| row.sub);
             rows.extend(more.into_iter().take_while(|row| row.main == main));
         }
@@ -71,7 +71,7 @@ pub(super) fn revisions(
 
 /// An event that at least one watcher of the hub wants.
 #[derive(Debug)]
-pub(super) struct Shared {
+pub(super) struct CachedEvent {
     pub(super) event: mvccpb::Event,
     /// Known only if one of these watchers wants it.
     pub(super) previous: Option<mvccpb::KeyValue>,
@@ -80,14 +80,14 @@ pub(super) struct Shared {
 
 /// The newest events, up to a number of bytes: read and decoded once for all watchers.
 #[derive(Debug, Default)]
-pub(super) struct Recent {
-    events: VecDeque<Shared>,
+pub(super) struct EventCache {
+    events: VecDeque<CachedEvent>,
     /// The number of the first of them.
     first: u64,
     bytes: usize,
 }
 
-impl Recent {
+impl EventCache {
     /// Adds an event and answers its number; old ones go when all of them are larger than `bytes_max`.
     pub(super) fn push(
         &mut self,
@@ -95,11 +95,11 @@ impl Recent {
         previous: Option<mvccpb::KeyValue>,
         bytes_max: usize,
     ) -> u64 {
-        let of = |kv: &Option<mvccpb::KeyValue>| {
+        let kv_bytes = |kv: &Option<mvccpb::KeyValue>| {
             kv.as_ref().map_or(0, |kv| kv.key.len() + kv.value.len())
         };
-        let bytes = size_of::<Shared>() + of(&event.kv) + of(&previous);
-        self.events.push_back(Shared {
+        let bytes = size_of::<CachedEvent>() + kv_bytes(&event.kv) + kv_bytes(&previous);
+        self.events.push_back(CachedEvent {
             event,
             previous,
             bytes,
@@ -116,7 +116,7 @@ impl Recent {
     }
 
     /// The event of a number, if it is still there.
-    pub(super) fn get(&self, number: u64) -> Option<&Shared> {
+    pub(super) fn get(&self, number: u64) -> Option<&CachedEvent> {
         self.events
             .get(usize::try_from(number.checked_sub(self.first)?).ok()?)
     }

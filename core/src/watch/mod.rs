@@ -25,12 +25,13 @@
 
 mod deliver;
 mod events;
+#[cfg(feature = "museum")]
+mod injected_bugs;
 #[cfg(test)]
 mod model;
 mod ranges;
-#[cfg(feature = "museum")]
-mod replaced;
 mod stream;
+pub use crate::compat::watch::*;
 #[cfg(test)]
 mod tests;
 mod watcher;
@@ -45,17 +46,17 @@ use crate::error::RequestError;
 use crate::mvcc::{Pin, StoredRow, View};
 use crate::types::Time;
 
-use events::Recent;
-use ranges::{Index, KeyRange};
-use stream::{Item, Stream};
-use watcher::{Feed, Pending, Watcher, WatcherKey};
+use events::EventCache;
+use ranges::{KeyRange, WatcherIndex};
+use stream::{QueueItem, Stream};
+use watcher::{PendingEvent, WatchState, Watcher, WatcherKey};
 
 /// The id that stands for no watch, or for the whole stream.
 pub const NO_WATCH: i64 = -1;
 /// Revisions in one response at most; a client that catches up gets several responses.
 pub const RESPONSE_REVISIONS_MAX: usize = 1000;
 /// Answers to requests that may wait on one stream; then the driver must not read on ([`Hub::accepts`]).
-pub const ANSWERS_WAITING_MAX: usize = 128;
+pub const QUEUED_RESPONSES_MAX: usize = 128;
 /// The shortest progress interval.
 pub const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// Events that may wait for a live watcher; with more it is behind.
@@ -96,14 +97,14 @@ pub struct Hub {
     streams: BTreeMap<StreamId, Stream>,
     watchers: BTreeMap<WatcherKey, Watcher>,
     /// The live watchers by key.
-    index: Index,
+    index: WatcherIndex,
     /// Live watchers have been shown everything up to this revision.
     revision: i64,
     /// Keeps the rows above that revision, while there are live watchers.
     pin: Option<Pin>,
     /// Whether the store is known to be further.
-    lags: bool,
-    recent: Recent,
+    lagging: bool,
+    recent: EventCache,
     /// Events that wait for live watchers: without any, the recent events are of no use.
     pending: usize,
     /// Watchers that a compaction overtook, and that their clients have not canceled yet.
@@ -113,7 +114,7 @@ pub struct Hub {
     /// Streams with watches that want progress, by their next tick.
     ticks: BTreeSet<(Time, StreamId)>,
     streams_opened: u64,
-    watchers_made: u64,
+    watchers_created: u64,
 }
 
 impl Hub {
@@ -124,17 +125,17 @@ impl Hub {
             config,
             streams: BTreeMap::new(),
             watchers: BTreeMap::new(),
-            index: Index::default(),
+            index: WatcherIndex::default(),
             revision: 0,
             pin: None,
-            lags: false,
-            recent: Recent::default(),
+            lagging: false,
+            recent: EventCache::default(),
             pending: 0,
             compacted: 0,
             ready: Vec::new(),
             ticks: BTreeSet::new(),
             streams_opened: 0,
-            watchers_made: 0,
+            watchers_created: 0,
         }
     }
 
@@ -144,7 +145,7 @@ impl Hub {
         self.streams_opened += 1;
         let interval = self.config.progress_interval;
         let jitter_max = u64::try_from(interval.as_nanos() / 10).unwrap_or(u64::MAX);
-        let jitter = mix(self.config.seed ^ mix(id.0)) % jitter_max;
+        let jitter = splitmix64(self.config.seed ^ splitmix64(id.0)) % jitter_max;
         self.streams.insert(
             id,
             Stream::new(now, interval + Duration::from_nanos(jitter)),
@@ -158,7 +159,7 @@ impl Hub {
             return;
         };
         for watcher in stream.watches.values() {
-            self.forget(*watcher);
+            self.remove_watcher(*watcher);
         }
         if let Some(tick_at) = stream.tick_at {
             self.ticks.remove(&(tick_at, id));
@@ -170,7 +171,7 @@ impl Hub {
     pub fn accepts(&self, id: StreamId) -> bool {
         self.streams
             .get(&id)
-            .is_some_and(|stream| stream.answers_waiting() < ANSWERS_WAITING_MAX)
+            .is_some_and(|stream| stream.queued_responses() < QUEUED_RESPONSES_MAX)
     }
 
     /// Takes a request of the client. One without a known content is ignored, as is one on a closed stream.
@@ -214,7 +215,7 @@ impl Hub {
     /// Lets live watchers see what is new in the store, and does what is due by time. Call it when the store has
     /// advanced, and at the deadline.
     pub fn advance(&mut self, now: Time, view: &View) {
-        self.follow(view);
+        self.dispatch_new_revisions(view);
         while let Some((at, id)) = self.ticks.first().copied().filter(|(at, _)| *at <= now) {
             self.ticks.remove(&(at, id));
             self.tick(now, id);
@@ -227,7 +228,7 @@ impl Hub {
         let mut ready = std::mem::take(&mut self.ready);
         ready.retain(|id| {
             self.streams.get_mut(id).is_some_and(|stream| {
-                stream.listed = false;
+                stream.is_ready = false;
                 !stream.is_idle()
             })
         });
@@ -236,7 +237,7 @@ impl Hub {
 
     /// When to call [`Hub::advance`] and to look at [`Hub::ready`] at the latest, even if the store does not advance.
     pub fn deadline(&self) -> Time {
-        if self.lags || !self.ready.is_empty() {
+        if self.lagging || !self.ready.is_empty() {
             return Time(0);
         }
         self.ticks.first().map_or(Time::NEVER, |(at, _)| *at)
@@ -263,20 +264,22 @@ impl Hub {
 
     /// How many revisions the watch that is most behind has yet to look at.
     pub fn lag(&self) -> u64 {
-        let behind = self.watchers.values().map(|watcher| match watcher.feed {
-            Feed::Behind(from) => u64::try_from(self.revision + 1 - from).unwrap_or(0),
-            Feed::Live(_) | Feed::Compacted => 0,
+        let behind = self.watchers.values().map(|watcher| match watcher.state {
+            WatchState::Behind(from) => u64::try_from(self.revision + 1 - from).unwrap_or(0),
+            WatchState::Live(_) | WatchState::Compacted => 0,
         });
         behind.max().unwrap_or(0)
     }
 
     /// The first revision that a watch may still be told of. `None` if it is over, or while a response is sent in parts.
     pub fn cursor(&self, id: StreamId, watch_id: i64) -> Option<i64> {
-        let stream = self.streams.get(&id).filter(|it| it.parts.is_empty())?;
+        let stream = self.streams.get(&id).filter(|it| it.fragments.is_empty())?;
         let watcher = &self.watchers[stream.watches.get(&watch_id)?];
-        let is_live = matches!(watcher.feed, Feed::Live(_));
-        let after_all = watcher.first.max(self.revision + 1);
-        watcher.next().or(is_live.then_some(after_all))
+        let is_live = matches!(watcher.state, WatchState::Live(_));
+        let next_undispatched = watcher.first_revision.max(self.revision + 1);
+        watcher
+            .next_revision()
+            .or(is_live.then_some(next_undispatched))
     }
 
     /// Checks every invariant; panics with the name of the one that does not hold.
@@ -295,24 +298,24 @@ impl Hub {
                 "queued_watcher_is_in_the_queue_once"
             );
             assert!(
-                watcher.queued || watcher.next().is_none(),
+                watcher.queued || watcher.next_revision().is_none(),
                 "watcher_with_events_is_queued: {watcher:?}"
             );
-            match &watcher.feed {
-                Feed::Live(events) => {
+            match &watcher.state {
+                WatchState::Live(events) => {
                     live += 1;
                     pending += events.len();
                     assert!(events.len() <= PENDING_MAX, "pending_events_are_bounded");
-                    let shown = events
-                        .iter()
-                        .all(|event| event.main >= watcher.first && event.main <= self.revision);
-                    assert!(shown, "pending_events_are_shown_and_wanted");
+                    let dispatched = events.iter().all(|event| {
+                        event.main >= watcher.first_revision && event.main <= self.revision
+                    });
+                    assert!(dispatched, "pending_events_are_shown_and_wanted");
                 }
-                Feed::Behind(next) => assert!(
+                WatchState::Behind(next) => assert!(
                     *next <= self.revision,
                     "watcher_behind_has_something_to_read"
                 ),
-                Feed::Compacted => compacted += 1,
+                WatchState::Compacted => compacted += 1,
             }
         }
         assert_eq!(self.compacted, compacted, "compacted_watchers_are_counted");
@@ -334,22 +337,22 @@ impl Hub {
             return self.reject(id, EMPTY_RANGE, view);
         };
         let stream = self.streams.get_mut(&id).expect("handled above");
-        let Some(watch_id) = stream.take_id(request.watch_id) else {
+        let Some(watch_id) = stream.allocate_id(request.watch_id) else {
             return self.reject(id, DUPLICATE_ID, view);
         };
         if self.index.is_empty() {
             // No watch looks for what came meanwhile.
-            self.skip_to_present(view);
+            self.skip_to_current(view);
         }
         let current = view.revision().0;
-        let key = WatcherKey(self.watchers_made);
-        self.watchers_made += 1;
+        let key = WatcherKey(self.watchers_created);
+        self.watchers_created += 1;
         self.watchers
             .insert(key, Watcher::new(id, watch_id, keys, request, current));
         let stream = self.streams.get_mut(&id).expect("handled above");
         stream.watches.insert(watch_id, key);
         if request.progress_notify {
-            stream.notified += 1;
+            stream.progress_watches += 1;
             self.schedule_tick(now, id);
         }
         let created = pb::WatchResponse {
@@ -357,8 +360,8 @@ impl Hub {
             created: true,
             ..with_revision(current)
         };
-        self.say(id, Item::Control(Box::new(created)));
-        self.settle(key);
+        self.enqueue(id, QueueItem::Control(Box::new(created)));
+        self.sync_or_queue(key);
     }
 
     fn cancel(&mut self, id: StreamId, watch_id: i64, view: &View) {
@@ -366,31 +369,32 @@ impl Hub {
         let Some(key) = stream.watches.remove(&watch_id) else {
             return;
         };
-        let watcher = self.forget(key);
-        stream_of(&mut self.streams, id).notified -= usize::from(watcher.progress_notify);
+        let watcher = self.remove_watcher(key);
+        stream_of(&mut self.streams, id).progress_watches -= usize::from(watcher.progress_notify);
         let canceled = pb::WatchResponse {
             watch_id,
             canceled: true,
             ..with_revision(view.revision().0)
         };
-        self.say(id, Item::Control(Box::new(canceled)));
+        self.enqueue(id, QueueItem::Control(Box::new(canceled)));
     }
 
     /// Answers with progress of the whole stream if all its watches are live; else it says nothing at all.
     fn request_progress(&mut self, id: StreamId, view: &View) {
-        self.follow(view);
+        self.dispatch_new_revisions(view);
         #[cfg(feature = "museum")]
-        self.tell_at_once(id, view);
+        self.inject_early_progress(id, view);
         let stream = &self.streams[&id];
-        let told = |key: &WatcherKey| {
+        let is_synced = |key: &WatcherKey| {
             let watcher = &self.watchers[key];
-            matches!(watcher.feed, Feed::Live(_)) && watcher.has_begun(self.revision)
+            matches!(watcher.state, WatchState::Live(_))
+                && watcher.can_report_progress(self.revision)
         };
-        let all_told = !stream.watches.is_empty() && stream.watches.values().all(told);
-        if all_told && stream.answers_waiting() < ANSWERS_WAITING_MAX {
-            self.say(
+        let all_synced = !stream.watches.is_empty() && stream.watches.values().all(is_synced);
+        if all_synced && stream.queued_responses() < QUEUED_RESPONSES_MAX {
+            self.enqueue(
                 id,
-                Item::Progress {
+                QueueItem::Progress {
                     watcher: None,
                     revision: self.revision,
                 },
@@ -406,7 +410,7 @@ impl Hub {
             cancel_reason: reason.to_owned(),
             ..with_revision(view.revision().0)
         };
-        self.say(id, Item::Control(Box::new(rejected)));
+        self.enqueue(id, QueueItem::Control(Box::new(rejected)));
     }
 
     fn schedule_tick(&mut self, now: Time, id: StreamId) {
@@ -422,7 +426,7 @@ impl Hub {
     fn tick(&mut self, now: Time, id: StreamId) {
         let stream = stream_of(&mut self.streams, id);
         stream.tick_at = None;
-        if stream.notified == 0 {
+        if stream.progress_watches == 0 {
             return;
         }
         let keys: Vec<_> = stream.watches.values().copied().collect();
@@ -434,12 +438,13 @@ impl Hub {
             if !watcher.progress_notify {
                 continue;
             }
-            let told = matches!(watcher.feed, Feed::Live(_)) && watcher.has_begun(self.revision);
-            let quiet = std::mem::replace(&mut watcher.quiet, true);
-            if told && quiet && !std::mem::replace(&mut watcher.progress_queued, true) {
-                self.say(
+            let is_synced = matches!(watcher.state, WatchState::Live(_))
+                && watcher.can_report_progress(self.revision);
+            let quiet = std::mem::replace(&mut watcher.idle, true);
+            if is_synced && quiet && !std::mem::replace(&mut watcher.progress_queued, true) {
+                self.enqueue(
                     id,
-                    Item::Progress {
+                    QueueItem::Progress {
                         watcher: Some(key),
                         revision: self.revision,
                     },
@@ -450,28 +455,28 @@ impl Hub {
     }
 
     /// Ends a watcher.
-    fn forget(&mut self, key: WatcherKey) -> Watcher {
+    fn remove_watcher(&mut self, key: WatcherKey) -> Watcher {
         let watcher = self
             .watchers
             .remove(&key)
             .expect("a watch of a stream exists");
-        if let Feed::Live(pending) = &watcher.feed {
+        if let WatchState::Live(pending) = &watcher.state {
             self.pending -= pending.len();
             self.index.remove(&watcher.keys, key);
         }
-        self.compacted -= usize::from(matches!(watcher.feed, Feed::Compacted));
+        self.compacted -= usize::from(matches!(watcher.state, WatchState::Compacted));
         watcher
     }
 
-    fn say(&mut self, id: StreamId, item: Item) {
+    fn enqueue(&mut self, id: StreamId, item: QueueItem) {
         stream_of(&mut self.streams, id).push(item);
-        self.list(id);
+        self.mark_ready(id);
     }
 
-    fn list(&mut self, id: StreamId) {
+    fn mark_ready(&mut self, id: StreamId) {
         let stream = stream_of(&mut self.streams, id);
-        if !stream.listed {
-            stream.listed = true;
+        if !stream.is_ready {
+            stream.is_ready = true;
             self.ready.push(id);
         }
     }
@@ -493,7 +498,7 @@ fn with_revision(revision: i64) -> pb::WatchResponse {
 }
 
 /// A fixed scrambling of 64 bits (the finalizer of splitmix64).
-fn mix(number: u64) -> u64 {
+fn splitmix64(number: u64) -> u64 {
     let mut mixed = number.wrapping_add(0x9e37_79b9_7f4a_7c15);
     mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

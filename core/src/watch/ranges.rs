@@ -13,18 +13,18 @@ use super::watcher::WatcherKey;
 
 /// Where a range ends, exclusive.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum End {
+pub(super) enum RangeEnd {
     /// Before this key.
-    Before(Bytes),
+    Excluded(Bytes),
     /// Nowhere.
-    Never,
+    Unbounded,
 }
 
-impl End {
+impl RangeEnd {
     fn is_after(&self, key: &[u8]) -> bool {
         match self {
-            Self::Before(end) => **end > *key,
-            Self::Never => true,
+            Self::Excluded(end) => **end > *key,
+            Self::Unbounded => true,
         }
     }
 }
@@ -35,7 +35,7 @@ pub(super) enum KeyRange {
     /// This one.
     Key(Bytes),
     /// From this one on, up to the end.
-    Range(Bytes, End),
+    Range(Bytes, RangeEnd),
 }
 
 impl KeyRange {
@@ -44,10 +44,11 @@ impl KeyRange {
         let start = Bytes::copy_from_slice(if key.is_empty() { &[0] } else { key });
         match range_end {
             [] => Some(Self::Key(start)),
-            [0] => Some(Self::Range(start, End::Never)),
-            end if *start < *end => {
-                Some(Self::Range(start, End::Before(Bytes::copy_from_slice(end))))
-            }
+            [0] => Some(Self::Range(start, RangeEnd::Unbounded)),
+            end if *start < *end => Some(Self::Range(
+                start,
+                RangeEnd::Excluded(Bytes::copy_from_slice(end)),
+            )),
             _ => None,
         }
     }
@@ -62,13 +63,13 @@ impl KeyRange {
 
 /// Watchers by key.
 #[derive(Debug, Default)]
-pub(super) struct Index {
+pub(super) struct WatcherIndex {
     keys: BTreeMap<Bytes, BTreeSet<WatcherKey>>,
-    ranges: Ranges,
+    ranges: IntervalTree,
     watchers: usize,
 }
 
-impl Index {
+impl WatcherIndex {
     pub(super) fn len(&self) -> usize {
         self.watchers
     }
@@ -115,27 +116,27 @@ impl Index {
 type Link = Option<u32>;
 
 #[derive(Debug, Default)]
-struct Ranges {
+struct IntervalTree {
     nodes: Vec<Node>,
     free: Vec<u32>,
     root: Link,
     /// Nodes ever made: the source of priorities.
-    made: u64,
+    nodes_created: u64,
 }
 
 #[derive(Debug)]
 struct Node {
     start: Bytes,
-    end: End,
+    end: RangeEnd,
     /// The furthest end in this subtree.
-    reach: End,
+    max_end: RangeEnd,
     priority: u64,
     left: Link,
     right: Link,
     watchers: BTreeSet<WatcherKey>,
 }
 
-impl Ranges {
+impl IntervalTree {
     fn node(&self, at: u32) -> &Node {
         &self.nodes[at as usize]
     }
@@ -144,24 +145,24 @@ impl Ranges {
         &mut self.nodes[at as usize]
     }
 
-    fn insert(&mut self, start: &Bytes, end: &End, watcher: WatcherKey) -> bool {
+    fn insert(&mut self, start: &Bytes, end: &RangeEnd, watcher: WatcherKey) -> bool {
         if let Some(at) = self.locate(start, end) {
             return self.node_mut(at).watchers.insert(watcher);
         }
-        let new = self.make(start, end, watcher);
+        let new = self.allocate(start, end, watcher);
         let (left, right) = self.split(self.root, start, end);
         let left = self.join(left, Some(new));
         self.root = self.join(left, right);
         true
     }
 
-    fn remove(&mut self, start: &Bytes, end: &End, watcher: WatcherKey) -> bool {
+    fn remove(&mut self, start: &Bytes, end: &RangeEnd, watcher: WatcherKey) -> bool {
         let Some(at) = self.locate(start, end) else {
             return false;
         };
         let removed = self.node_mut(at).watchers.remove(&watcher);
         if self.node(at).watchers.is_empty() {
-            self.root = self.cut(self.root, start, end);
+            self.root = self.unlink(self.root, start, end);
             self.free.push(at);
         }
         removed
@@ -170,7 +171,7 @@ impl Ranges {
     fn find(&self, at: Link, key: &[u8], found: &mut Vec<WatcherKey>) {
         let Some(at) = at else { return };
         let node = self.node(at);
-        if !node.reach.is_after(key) {
+        if !node.max_end.is_after(key) {
             return;
         }
         self.find(node.left, key, found);
@@ -182,7 +183,7 @@ impl Ranges {
         }
     }
 
-    fn locate(&self, start: &Bytes, end: &End) -> Link {
+    fn locate(&self, start: &Bytes, end: &RangeEnd) -> Link {
         let mut at = self.root;
         while let Some(here) = at {
             let node = self.node(here);
@@ -195,13 +196,13 @@ impl Ranges {
         None
     }
 
-    fn make(&mut self, start: &Bytes, end: &End, watcher: WatcherKey) -> u32 {
-        self.made += 1;
+    fn allocate(&mut self, start: &Bytes, end: &RangeEnd, watcher: WatcherKey) -> u32 {
+        self.nodes_created += 1;
         let node = Node {
             start: start.clone(),
             end: end.clone(),
-            reach: end.clone(),
-            priority: super::mix(self.made),
+            max_end: end.clone(),
+            priority: super::splitmix64(self.nodes_created),
             left: None,
             right: None,
             watchers: BTreeSet::from([watcher]),
@@ -215,18 +216,18 @@ impl Ranges {
     }
 
     /// Parts a subtree into what is below a range and what is above it.
-    fn split(&mut self, at: Link, start: &Bytes, end: &End) -> (Link, Link) {
+    fn split(&mut self, at: Link, start: &Bytes, end: &RangeEnd) -> (Link, Link) {
         let Some(here) = at else { return (None, None) };
         let node = self.node(here);
         if (&node.start, &node.end) < (start, end) {
             let (below, above) = self.split(node.right, start, end);
             self.node_mut(here).right = below;
-            self.measure(here);
+            self.update_max_end(here);
             (at, above)
         } else {
             let (below, above) = self.split(node.left, start, end);
             self.node_mut(here).left = above;
-            self.measure(here);
+            self.update_max_end(here);
             (below, at)
         }
     }
@@ -238,40 +239,42 @@ impl Ranges {
         };
         if self.node(low).priority >= self.node(high).priority {
             self.node_mut(low).right = self.join(self.node(low).right, right);
-            self.measure(low);
+            self.update_max_end(low);
             left
         } else {
             self.node_mut(high).left = self.join(left, self.node(high).left);
-            self.measure(high);
+            self.update_max_end(high);
             right
         }
     }
 
     /// Takes one node out of a subtree.
-    fn cut(&mut self, at: Link, start: &Bytes, end: &End) -> Link {
+    fn unlink(&mut self, at: Link, start: &Bytes, end: &RangeEnd) -> Link {
         let here = at.expect("the range was located");
         let node = self.node(here);
         match (start, end).cmp(&(&node.start, &node.end)) {
             std::cmp::Ordering::Equal => return self.join(node.left, node.right),
-            std::cmp::Ordering::Less => self.node_mut(here).left = self.cut(node.left, start, end),
+            std::cmp::Ordering::Less => {
+                self.node_mut(here).left = self.unlink(node.left, start, end)
+            }
             std::cmp::Ordering::Greater => {
-                self.node_mut(here).right = self.cut(node.right, start, end)
+                self.node_mut(here).right = self.unlink(node.right, start, end)
             }
         }
-        self.measure(here);
+        self.update_max_end(here);
         at
     }
 
-    fn measure(&mut self, at: u32) {
+    fn update_max_end(&mut self, at: u32) {
         let node = self.node(at);
         let below = [node.left, node.right]
             .into_iter()
             .flatten()
-            .map(|child| &self.node(child).reach);
+            .map(|child| &self.node(child).max_end);
         let reach = below
             .fold(&node.end, |furthest, reach| furthest.max(reach))
             .clone();
-        self.node_mut(at).reach = reach;
+        self.node_mut(at).max_end = reach;
     }
 }
 
@@ -295,27 +298,27 @@ mod tests {
             ranges in prop::collection::vec((1..20u8, prop::option::of(1..20u8), any::<bool>()), 0..60),
             keys in prop::collection::vec(0..22u8, 1..20),
         ) {
-            let mut index = Index::default();
+            let mut index = WatcherIndex::default();
             let all: Vec<_> = ranges.iter().map(|(start, end, _)| range(*start, *end)).collect();
             for (number, keys) in all.iter().enumerate() {
                 index.insert(keys, WatcherKey(number as u64));
             }
-            let mut staying = Vec::new();
+            let mut remaining = Vec::new();
             for (number, (_, _, removed)) in ranges.iter().enumerate() {
                 if *removed {
                     index.remove(&all[number], WatcherKey(number as u64));
                 } else {
-                    staying.push(number);
+                    remaining.push(number);
                 }
             }
             for key in keys {
                 let mut found = Vec::new();
                 index.find(&[key], &mut found);
                 found.sort_unstable();
-                let expected = staying.iter().filter(|number| all[**number].contains(&[key]));
+                let expected = remaining.iter().filter(|number| all[**number].contains(&[key]));
                 prop_assert_eq!(found, expected.map(|number| WatcherKey(*number as u64)).collect::<Vec<_>>());
             }
-            for number in staying {
+            for number in remaining {
                 index.remove(&all[number], WatcherKey(number as u64));
             }
             prop_assert!(index.is_empty() && index.ranges.root.is_none() && index.keys.is_empty());
@@ -324,15 +327,15 @@ mod tests {
 
     #[test]
     fn tree_of_ten_thousand_nested_ranges_is_shallow() {
-        let mut ranges = Ranges::default();
+        let mut ranges = IntervalTree::default();
         for number in 0..10_000u32 {
             ranges.insert(
                 &Bytes::copy_from_slice(&number.to_be_bytes()),
-                &End::Never,
+                &RangeEnd::Unbounded,
                 WatcherKey(number.into()),
             );
         }
-        fn depth(ranges: &Ranges, at: Link) -> usize {
+        fn depth(ranges: &IntervalTree, at: Link) -> usize {
             at.map_or(0, |at| {
                 1 + depth(ranges, ranges.node(at).left).max(depth(ranges, ranges.node(at).right))
             })
@@ -342,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_read_as_etcd_reads_them() {
+    fn range_parsing_matches_etcd() {
         assert_eq!(
             KeyRange::parse(b"", b""),
             Some(KeyRange::Key(Bytes::from_static(&[0])))
@@ -351,11 +354,17 @@ mod tests {
         assert_eq!(KeyRange::parse(b"b", b"a"), None);
         assert_eq!(
             KeyRange::parse(b"b", &[0]),
-            Some(KeyRange::Range(Bytes::from_static(b"b"), End::Never))
+            Some(KeyRange::Range(
+                Bytes::from_static(b"b"),
+                RangeEnd::Unbounded
+            ))
         );
         assert_eq!(
             KeyRange::parse(b"", &[0]),
-            Some(KeyRange::Range(Bytes::from_static(&[0]), End::Never))
+            Some(KeyRange::Range(
+                Bytes::from_static(&[0]),
+                RangeEnd::Unbounded
+            ))
         );
         assert_eq!(
             KeyRange::parse(&[0], &[0, 0]).map(|keys| keys.contains(&[0])),

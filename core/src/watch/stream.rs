@@ -11,7 +11,7 @@ use crate::types::Time;
 use super::watcher::WatcherKey;
 
 /// What the ids and the term, which the shell fills in, add to a header at most.
-const HEADER_REST_BYTES: usize = 33;
+const HEADER_RESERVE_BYTES: usize = 33;
 
 /// A stream.
 ///
@@ -28,8 +28,8 @@ pub(super) struct Stream {
     pub(super) watches: BTreeMap<i64, WatcherKey>,
     /// The next id given out, unless it is taken.
     next_id: i64,
-    pub(super) parts: VecDeque<pb::WatchResponse>,
-    queue: VecDeque<Item>,
+    pub(super) fragments: VecDeque<pb::WatchResponse>,
+    queue: VecDeque<QueueItem>,
     /// Watchers that wait for the first `Progress`: what they have is above it.
     deferred: Vec<WatcherKey>,
     /// The revisions of the `Progress` items in the queue, which never fall.
@@ -37,18 +37,18 @@ pub(super) struct Stream {
     /// The number of `Control` items in the queue.
     controls: usize,
     /// Whether the hub's list of ready streams names this one.
-    pub(super) listed: bool,
+    pub(super) is_ready: bool,
     opened: Time,
     progress_interval: Duration,
     /// Watches with progress_notify.
-    pub(super) notified: usize,
+    pub(super) progress_watches: usize,
     /// When their next tick is scheduled.
     pub(super) tick_at: Option<Time>,
 }
 
 /// Something to say.
 #[derive(Debug)]
-pub(super) enum Item {
+pub(super) enum QueueItem {
     /// Answers a request.
     Control(Box<pb::WatchResponse>),
     /// A watcher has something.
@@ -65,23 +65,23 @@ impl Stream {
         Self {
             watches: BTreeMap::new(),
             next_id: 0,
-            parts: VecDeque::new(),
+            fragments: VecDeque::new(),
             queue: VecDeque::new(),
             deferred: Vec::new(),
             barriers: VecDeque::new(),
             controls: 0,
-            listed: false,
+            is_ready: false,
             opened,
             progress_interval,
-            notified: 0,
+            progress_watches: 0,
             tick_at: None,
         }
     }
 
     /// The id for a new watch: the one wished for, or with 0 the next free one; `None` if it is taken.
-    pub(super) fn take_id(&mut self, wished: i64) -> Option<i64> {
-        if wished != 0 {
-            return (!self.watches.contains_key(&wished)).then_some(wished);
+    pub(super) fn allocate_id(&mut self, requested: i64) -> Option<i64> {
+        if requested != 0 {
+            return (!self.watches.contains_key(&requested)).then_some(requested);
         }
         while self.watches.contains_key(&self.next_id) {
             self.next_id += 1;
@@ -90,46 +90,46 @@ impl Stream {
         Some(self.next_id - 1)
     }
 
-    pub(super) fn push(&mut self, item: Item) {
+    pub(super) fn push(&mut self, item: QueueItem) {
         match &item {
-            Item::Control(_) => self.controls += 1,
-            Item::Progress { revision, .. } => {
+            QueueItem::Control(_) => self.controls += 1,
+            QueueItem::Progress { revision, .. } => {
                 assert!(
                     self.barriers.back().is_none_or(|last| last <= revision),
                     "progress never falls"
                 );
                 self.barriers.push_back(*revision);
             }
-            Item::Events(_) => {}
+            QueueItem::Events(_) => {}
         }
         self.queue.push_back(item);
     }
 
     /// Puts a watcher back that has something more, from the revision `next` on.
-    pub(super) fn push_again(&mut self, watcher: WatcherKey, next: i64) {
+    pub(super) fn requeue(&mut self, watcher: WatcherKey, next: i64) {
         match self.barriers.front() {
-            None => self.queue.push_back(Item::Events(watcher)),
+            None => self.queue.push_back(QueueItem::Events(watcher)),
             Some(barrier) if next > *barrier => self.deferred.push(watcher),
-            Some(_) => self.queue.push_front(Item::Events(watcher)),
+            Some(_) => self.queue.push_front(QueueItem::Events(watcher)),
         }
     }
 
     /// Puts a watcher back that had no turn.
     pub(super) fn push_front(&mut self, watcher: WatcherKey) {
-        self.queue.push_front(Item::Events(watcher));
+        self.queue.push_front(QueueItem::Events(watcher));
     }
 
-    pub(super) fn pop(&mut self) -> Option<Item> {
+    pub(super) fn pop(&mut self) -> Option<QueueItem> {
         let item = self.queue.pop_front()?;
         match &item {
-            Item::Control(_) => self.controls -= 1,
-            Item::Progress { .. } => {
+            QueueItem::Control(_) => self.controls -= 1,
+            QueueItem::Progress { .. } => {
                 self.barriers.pop_front();
                 for watcher in self.deferred.drain(..).rev() {
-                    self.queue.push_front(Item::Events(watcher));
+                    self.queue.push_front(QueueItem::Events(watcher));
                 }
             }
-            Item::Events(_) => {}
+            QueueItem::Events(_) => {}
         }
         Some(item)
     }
@@ -140,24 +140,24 @@ impl Stream {
     }
 
     /// Answers that wait, of either kind: the bound is on their sum.
-    pub(super) fn answers_waiting(&self) -> usize {
+    pub(super) fn queued_responses(&self) -> usize {
         self.controls + self.barriers.len()
     }
 
     /// Whether a watcher has its turn in the queue; panics if it has two.
     pub(super) fn has_queued(&self, watcher: WatcherKey) -> bool {
-        let turns = self
+        let count = self
             .queue
             .iter()
-            .filter(|item| matches!(item, Item::Events(key) if *key == watcher))
+            .filter(|item| matches!(item, QueueItem::Events(key) if *key == watcher))
             .count();
-        let turns = turns + self.deferred.iter().filter(|key| **key == watcher).count();
-        assert!(turns <= 1, "watcher_has_one_turn: {watcher:?}");
-        turns == 1
+        let count = count + self.deferred.iter().filter(|key| **key == watcher).count();
+        assert!(count <= 1, "watcher_has_one_turn: {watcher:?}");
+        count == 1
     }
 
     pub(super) fn is_idle(&self) -> bool {
-        self.parts.is_empty() && self.queue.is_empty()
+        self.fragments.is_empty() && self.queue.is_empty()
     }
 
     /// The first tick after `now`: ticks are counted from the opening of the stream.
@@ -175,12 +175,12 @@ pub(super) fn fragments(
     mut response: pb::WatchResponse,
     bytes_max: usize,
 ) -> VecDeque<pb::WatchResponse> {
-    if response.events.len() < 2 || response.encoded_len() + HEADER_REST_BYTES < bytes_max {
+    if response.events.len() < 2 || response.encoded_len() + HEADER_RESERVE_BYTES < bytes_max {
         return VecDeque::from([response]);
     }
     let events = std::mem::take(&mut response.events);
     response.fragment = true;
-    let empty = response.encoded_len() + HEADER_REST_BYTES;
+    let empty = response.encoded_len() + HEADER_RESERVE_BYTES;
     let mut parts = VecDeque::new();
     let mut part = response.clone();
     let mut bytes = empty;

@@ -25,23 +25,23 @@ pub(super) struct Watcher {
     pub(super) fragment: bool,
     pub(super) progress_notify: bool,
     /// No event was sent since the last progress tick.
-    pub(super) quiet: bool,
+    pub(super) idle: bool,
     /// Whether a progress message of its own waits in the queue: one is enough.
     pub(super) progress_queued: bool,
     /// No event before this revision concerns it.
-    pub(super) first: i64,
+    pub(super) first_revision: i64,
     /// Progress below this revision would say nothing that it asked for.
     pub(super) progress_min: i64,
     /// Whether its stream's queue holds an item for it; always so while anything is left to be sent.
     pub(super) queued: bool,
-    pub(super) feed: Feed,
+    pub(super) state: WatchState,
 }
 
 /// How far a watcher has come.
 #[derive(Debug)]
-pub(super) enum Feed {
+pub(super) enum WatchState {
     /// It is indexed, and has been shown everything up to the hub's revision but these events.
-    Live(VecDeque<Pending>),
+    Live(VecDeque<PendingEvent>),
     /// It is not indexed: it reads the history from this revision on when its stream is pulled, and costs nothing
     /// until then.
     Behind(i64),
@@ -51,7 +51,7 @@ pub(super) enum Feed {
 
 /// An event that waits to be sent.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Pending {
+pub(super) struct PendingEvent {
     pub(super) main: i64,
     /// Its place among the hub's recent events.
     pub(super) number: u64,
@@ -81,22 +81,22 @@ impl Watcher {
             prev_kv: request.prev_kv,
             fragment: request.fragment,
             progress_notify: request.progress_notify,
-            quiet: true,
+            idle: true,
             progress_queued: false,
-            first,
+            first_revision: first,
             progress_min: request.start_revision.max(current),
             queued: false,
-            feed: Feed::Behind(first),
+            state: WatchState::Behind(first),
         }
     }
 
     /// Whether progress up to this revision tells something that it asked for.
-    pub(super) fn has_begun(&self, revision: i64) -> bool {
+    pub(super) fn can_report_progress(&self, revision: i64) -> bool {
         self.progress_min <= revision || museum::strikes(Bug::ProgressBeforeStart)
     }
 
     /// Whether its filters let an event of its keys through.
-    pub(super) fn wants(&self, tombstone: bool) -> bool {
+    pub(super) fn passes_filters(&self, tombstone: bool) -> bool {
         !(if tombstone {
             self.no_delete
         } else {
@@ -105,11 +105,11 @@ impl Watcher {
     }
 
     /// The first revision of which something is left to be sent, as far as known.
-    pub(super) fn next(&self) -> Option<i64> {
-        match &self.feed {
-            Feed::Live(pending) => pending.front().map(|pending| pending.main),
-            Feed::Behind(next) => Some(*next),
-            Feed::Compacted => None,
+    pub(super) fn next_revision(&self) -> Option<i64> {
+        match &self.state {
+            WatchState::Live(pending) => pending.front().map(|pending| pending.main),
+            WatchState::Behind(next) => Some(*next),
+            WatchState::Compacted => None,
         }
     }
 }

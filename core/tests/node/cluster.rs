@@ -6,15 +6,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message as _;
 use quorate_core::boundary::{
-    APPEND_BYTES_MAX, Config, Gathered, Input, MembersChange, Output, Request, RequestIds,
+    APPEND_BYTES_MAX, Config, GatheredHashes, Input, MembersChange, Output, Request, RequestIds,
     Response, SnapshotRecord, Write,
 };
-use quorate_core::checkpoint::{self, Arrival, DATABASE, MemberRecord};
-use quorate_core::corruption::{Finding, HashRefusal, Hashed, PeerHash};
+use quorate_core::checkpoint::{self, DATABASE, MemberRecord, SnapshotFileWriter};
+use quorate_core::corruption::{Finding, MemberHash, PeerHash, PeerHashError};
 use quorate_core::disk::{Disk as _, DiskFile as _};
 use quorate_core::lease;
 use quorate_core::node::{
-    Forced, LogContents, Node, ReceivedImage, RecoverError, Recovered, Status,
+    ForcedNewCluster, LogContents, Node, ReceivedSnapshot, RecoverError, Recovered, Status,
 };
 use quorate_core::{
     ClusterId, Index, MemberId, RequestError, Revision, Term, Ticket, Time, WriteNumber,
@@ -32,7 +32,7 @@ pub(crate) struct Disk {
     pub(crate) entries: BTreeMap<u64, raftpb::Entry>,
     pub(crate) hard_state: raftpb::HardState,
     /// The last snapshot record.
-    pub(crate) record: Option<SnapshotRecord>,
+    pub(crate) snapshot_record: Option<SnapshotRecord>,
     pub(crate) files: MemoryDisk,
 }
 
@@ -41,10 +41,10 @@ pub(crate) struct Cluster {
     pub(crate) nodes: BTreeMap<u64, Node>,
     pub(crate) disks: BTreeMap<u64, Disk>,
     pub(crate) network: VecDeque<(u64, u64, raftpb::Message)>,
-    pub(crate) answers: BTreeMap<u64, Result<Response, RequestError>>,
+    pub(crate) responses: BTreeMap<u64, Result<Response, RequestError>>,
     /// Members whose disk accepts writes but reports none durable.
-    pub(crate) stalled: Vec<u64>,
-    pub(crate) unreported: Vec<(u64, WriteNumber)>,
+    pub(crate) stalled_disks: Vec<u64>,
+    pub(crate) pending_writes: Vec<(u64, WriteNumber)>,
     next_ticket: u64,
     pub(crate) log_bytes_in_memory_max: usize,
     pub(crate) checkpoint_bytes_min: u64,
@@ -57,7 +57,7 @@ pub(crate) struct Cluster {
     /// Snapshots that arrived: (receiver, index).
     pub(crate) snapshots: Vec<(u64, u64)>,
     /// Members that receive nothing.
-    pub(crate) cut_off: Vec<u64>,
+    pub(crate) partitioned: Vec<u64>,
     /// Why members stopped.
     pub(crate) stopped: BTreeMap<u64, String>,
     /// Whom each member connects to.
@@ -65,11 +65,11 @@ pub(crate) struct Cluster {
     /// So many snapshots are lost on their way.
     pub(crate) lost_snapshots: u64,
     /// Received images that were not wanted.
-    pub(crate) discarded: u64,
+    pub(crate) discarded_snapshots: u64,
     /// Whether members are compared, each second.
-    pub(crate) compares: bool,
+    pub(crate) corrupt_check: bool,
     /// Whether the hashes of compactions are, each second.
-    pub(crate) compares_compactions: bool,
+    pub(crate) compact_hash_check: bool,
     /// What comparisons have found.
     pub(crate) findings: Vec<Finding>,
 }
@@ -92,9 +92,9 @@ impl Cluster {
             nodes: BTreeMap::new(),
             disks: (1..=size).map(|id| (id, Disk::default())).collect(),
             network: VecDeque::new(),
-            answers: BTreeMap::new(),
-            stalled: Vec::new(),
-            unreported: Vec::new(),
+            responses: BTreeMap::new(),
+            stalled_disks: Vec::new(),
+            pending_writes: Vec::new(),
             next_ticket: 1 << 32,
             log_bytes_in_memory_max: 1 << 20,
             checkpoint_bytes_min: u64::MAX,
@@ -103,13 +103,13 @@ impl Cluster {
             failing_checkpoints: 0,
             strict_reconfig_check: true,
             snapshots: Vec::new(),
-            cut_off: Vec::new(),
+            partitioned: Vec::new(),
             stopped: BTreeMap::new(),
             peers: BTreeMap::new(),
             lost_snapshots: 0,
-            discarded: 0,
-            compares: false,
-            compares_compactions: false,
+            discarded_snapshots: 0,
+            corrupt_check: false,
+            compact_hash_check: false,
             findings: Vec::new(),
         };
         for id in 1..=size {
@@ -142,10 +142,8 @@ impl Cluster {
             request_bytes_max: 1 << 20,
             quota_bytes: self.quota_bytes,
             learners_max: LEARNERS_MAX,
-            corrupt_check_interval: Duration::from_secs(u64::from(self.compares)),
-            compact_hash_check_interval: self
-                .compares_compactions
-                .then_some(Duration::from_secs(1)),
+            corrupt_check_interval: Duration::from_secs(u64::from(self.corrupt_check)),
+            compact_hash_check_interval: self.compact_hash_check.then_some(Duration::from_secs(1)),
             strict_reconfig_check: self.strict_reconfig_check,
             lease_checkpoint: false,
             checkpoint_bytes_min: self.checkpoint_bytes_min,
@@ -165,14 +163,14 @@ impl Cluster {
     }
 
     /// As [`Cluster::restart`], and all other members are lost for good.
-    pub(crate) fn restart_alone(&mut self, id: u64) -> Result<Forced, RecoverError> {
+    pub(crate) fn force_new_cluster(&mut self, id: u64) -> Result<ForcedNewCluster, RecoverError> {
         self.nodes.retain(|member, _| *member == id);
         self.disks.retain(|member, _| *member == id);
         self.network.clear();
         let mut recovered = self.recovered(id);
         let forced = recovered.force_new_cluster(MemberId(id), LEARNERS_MAX)?;
         for write in forced.writes.clone() {
-            self.keep(id, write);
+            self.persist(id, write);
         }
         self.start(id, recovered);
         Ok(forced)
@@ -181,9 +179,9 @@ impl Cluster {
     /// What a member finds on its disk.
     pub(crate) fn recovered(&mut self, id: u64) -> Recovered {
         self.nodes.remove(&id);
-        self.unreported.retain(|(member, _)| *member != id);
+        self.pending_writes.retain(|(member, _)| *member != id);
         let mut disk = self.disks[&id].clone();
-        let record = disk.record.as_ref();
+        let record = disk.snapshot_record.as_ref();
         let (index, term) = record.map_or((Index(0), Term(0)), |it| (it.index, it.term));
         let log = LogContents {
             hard_state: disk.hard_state,
@@ -196,19 +194,19 @@ impl Cluster {
                 .collect(),
             ..LogContents::default()
         };
-        checkpoint::settle(&mut disk.files, index).expect("a sound disk");
-        let image = disk
+        checkpoint::recover_snapshots(&mut disk.files, index).expect("a sound disk");
+        let db_file = disk
             .files
             .open(DATABASE)
             .ok()
             .map(|file| file.content().unwrap());
-        Recovered::from_disk(image, log, lease::Config::default()).expect("a sound disk")
+        Recovered::from_disk(db_file, log, lease::Config::default()).expect("a sound disk")
     }
 
     pub(crate) fn step(&mut self) {
         self.now = self.now.after(Duration::from_millis(10));
         while let Some((from, to, message)) = self.network.pop_front() {
-            if self.cut_off.contains(&from) || self.cut_off.contains(&to) {
+            if self.partitioned.contains(&from) || self.partitioned.contains(&to) {
                 continue;
             }
             if let Some(node) = self.nodes.get_mut(&to) {
@@ -243,17 +241,17 @@ impl Cluster {
                 return;
             }
             for output in out {
-                self.carry_out(id, output);
+                self.execute(id, output);
             }
         }
     }
 
-    fn carry_out(&mut self, id: u64, output: Output) {
+    fn execute(&mut self, id: u64, output: Output) {
         match output {
             Output::Send { to, message } => self.network.push_back((id, to.0, message)),
             Output::Reply { ticket, result } => {
                 assert!(
-                    self.answers.insert(ticket.0, result).is_none(),
+                    self.responses.insert(ticket.0, result).is_none(),
                     "a ticket is answered once"
                 );
             }
@@ -265,7 +263,7 @@ impl Cluster {
             }
             Output::SendSnapshot { to, message } => self.send_snapshot(id, to, message),
             Output::Discard(install) => {
-                self.discarded += 1;
+                self.discarded_snapshots += 1;
                 install
                     .discard(&mut self.disks.get_mut(&id).unwrap().files)
                     .unwrap();
@@ -292,41 +290,52 @@ impl Cluster {
                 number,
                 revision,
                 peers,
-            } => self.gather(id, number, revision, &peers),
+            } => self.collect_hashes(id, number, revision, &peers),
             Output::Compared(findings) => self.findings.extend(findings),
             Output::StoreAdvanced | Output::Token(_) => {}
         }
     }
 
-    fn gather(&mut self, id: u64, number: u64, revision: Option<Revision>, peers: &[MemberId]) {
+    fn collect_hashes(
+        &mut self,
+        id: u64,
+        number: u64,
+        revision: Option<Revision>,
+        peers: &[MemberId],
+    ) {
         let hashed = |cluster: &Self, id: u64, revision| {
             let view = cluster.nodes[&id].view();
             let newest = view.revision();
-            view.hash_kv(revision).map(|hash| Hashed { hash, newest })
+            view.hash_kv(revision)
+                .map(|hash| MemberHash { hash, newest })
         };
         let own = match revision {
             Some(_) => None,
             None => Some(hashed(self, id, Revision(0))),
         };
-        let at = match &own {
+        let hash_revision = match &own {
             Some(own) => own
                 .as_ref()
                 .map_or(Revision(0), |own| own.hash.hash_revision),
             None => revision.expect("there is one or the other"),
         };
-        let ask = |member: &MemberId| {
-            let is_there = self.nodes.contains_key(&member.0) && !self.cut_off.contains(&member.0);
-            let answer = match is_there.then(|| hashed(self, member.0, at)) {
+        let query = |member: &MemberId| {
+            let is_reachable =
+                self.nodes.contains_key(&member.0) && !self.partitioned.contains(&member.0);
+            let response = match is_reachable.then(|| hashed(self, member.0, hash_revision)) {
                 Some(Ok(hashed)) => Ok(hashed),
-                Some(Err(RequestError::Compacted)) => Err(HashRefusal::Compacted),
-                Some(Err(_)) => Err(HashRefusal::FutureRevision),
-                None => Err(HashRefusal::NoAnswer("it is away".into())),
+                Some(Err(RequestError::Compacted)) => Err(PeerHashError::Compacted),
+                Some(Err(_)) => Err(PeerHashError::FutureRevision),
+                None => Err(PeerHashError::NoAnswer("it is away".into())),
             };
             let member = *member;
-            PeerHash { member, answer }
+            PeerHash {
+                member,
+                answer: response,
+            }
         };
-        let peers = peers.iter().map(ask).collect();
-        let gathered = Gathered { number, own, peers };
+        let peers = peers.iter().map(query).collect();
+        let gathered = GatheredHashes { number, own, peers };
         self.handle(id, Input::HashesGathered(gathered));
     }
 
@@ -338,18 +347,18 @@ impl Cluster {
     /// A disk that is stalled keeps what it was told, and does not say so.
     fn write(&mut self, id: u64, write: Write) {
         let number = write.number;
-        self.keep(id, write);
-        if self.stalled.contains(&id) {
-            self.unreported.push((id, number));
+        self.persist(id, write);
+        if self.stalled_disks.contains(&id) {
+            self.pending_writes.push((id, number));
         } else {
             self.handle(id, Input::Written(number));
         }
     }
 
-    fn keep(&mut self, id: u64, write: Write) {
+    fn persist(&mut self, id: u64, write: Write) {
         let disk = self.disks.get_mut(&id).unwrap();
         if let Some(install) = write.install {
-            install.carry_out(&mut disk.files).unwrap();
+            install.commit(&mut disk.files).unwrap();
             disk.entries.clear();
         }
         for entry in write.entries {
@@ -357,7 +366,7 @@ impl Cluster {
             disk.entries.insert(entry.index, entry);
         }
         disk.hard_state = write.hard_state.unwrap_or(disk.hard_state);
-        disk.record = write.snapshot.or(disk.record.take());
+        disk.snapshot_record = write.snapshot.or(disk.snapshot_record.take());
         if let Some(before) = write.purge_before {
             disk.entries = disk.entries.split_off(&before.0);
         }
@@ -366,23 +375,24 @@ impl Cluster {
     fn send_snapshot(&mut self, from: u64, to: MemberId, message: raftpb::Message) {
         let is_lost = self.lost_snapshots > 0;
         self.lost_snapshots -= u64::from(is_lost);
-        let done = !is_lost && self.nodes.contains_key(&to.0) && !self.cut_off.contains(&to.0);
+        let done = !is_lost && self.nodes.contains_key(&to.0) && !self.partitioned.contains(&to.0);
         if done {
             let metadata = &message.snapshot.as_ref().expect("a snapshot").metadata;
             assert!(metadata.term <= message.term, "from a term to come");
             let index = Index(metadata.index);
-            let image = self.disks.get_mut(&from).unwrap().files.open(DATABASE);
-            let image = image.unwrap().read().unwrap();
+            let db_file = self.disks.get_mut(&from).unwrap().files.open(DATABASE);
+            let db_file = db_file.unwrap().read().unwrap();
             let files = self.disks[&to.0].files.clone();
             self.snapshots.push((to.0, index.0));
-            let mut arrival = Arrival::begin(files, index, self.snapshots.len() as u64).unwrap();
-            arrival.write(&image).unwrap();
-            let (path, content) = arrival.finish().unwrap();
-            let image = ReceivedImage::load(path, content, lease::Config::default()).unwrap();
+            let mut writer =
+                SnapshotFileWriter::begin(files, index, self.snapshots.len() as u64).unwrap();
+            writer.write(&db_file).unwrap();
+            let (path, content) = writer.finish().unwrap();
+            let db_file = ReceivedSnapshot::load(path, content, lease::Config::default()).unwrap();
             let input = Input::SnapshotReceived {
                 from: MemberId(from),
                 message,
-                image: Box::new(image),
+                image: Box::new(db_file),
             };
             self.handle(to.0, input);
         }
@@ -390,21 +400,21 @@ impl Cluster {
     }
 
     /// What the stalled disks hold is durable now.
-    pub(crate) fn report_writes(&mut self) {
-        self.stalled.clear();
-        for (id, number) in std::mem::take(&mut self.unreported) {
+    pub(crate) fn resume_disks(&mut self) {
+        self.stalled_disks.clear();
+        for (id, number) in std::mem::take(&mut self.pending_writes) {
             self.handle(id, Input::Written(number));
         }
     }
 
     /// Asks a member for a change of the members.
-    pub(crate) fn change(
+    pub(crate) fn change_members(
         &mut self,
         id: u64,
         change: MembersChange,
     ) -> Result<Vec<pb::Member>, RequestError> {
         let ticket = self.request(id, |_| Request::ChangeMembers(change));
-        self.answer(ticket).map(|response| match response {
+        self.response(ticket).map(|response| match response {
             Response::Members(members) => members,
             other => panic!("another answer: {other:?}"),
         })
@@ -424,14 +434,14 @@ impl Cluster {
         self.run_until("links that are old enough", |cluster| cluster.now >= end);
     }
 
-    pub(crate) fn run_until(&mut self, what: &str, mut done: impl FnMut(&Self) -> bool) {
+    pub(crate) fn run_until(&mut self, condition: &str, mut done: impl FnMut(&Self) -> bool) {
         for _ in 0..5_000 {
             if done(self) {
                 return;
             }
             self.step();
         }
-        panic!("never came: {what}");
+        panic!("never came: {condition}");
     }
 
     pub(crate) fn leader(&self) -> u64 {
@@ -492,14 +502,16 @@ impl Cluster {
         self.propose(id, |request| request.lease_grant = Some(grant))
     }
 
-    pub(crate) fn answer(&mut self, ticket: u64) -> Result<Response, RequestError> {
-        self.run_until("an answer", |cluster| cluster.answers.contains_key(&ticket));
-        self.answers.remove(&ticket).unwrap()
+    pub(crate) fn response(&mut self, ticket: u64) -> Result<Response, RequestError> {
+        self.run_until("an answer", |cluster| {
+            cluster.responses.contains_key(&ticket)
+        });
+        self.responses.remove(&ticket).unwrap()
     }
 
     pub(crate) fn read(&mut self, id: u64, key: &str) -> Option<String> {
         let ticket = self.request(id, |_| Request::ReadIndex);
-        assert_eq!(self.answer(ticket), Ok(Response::ReadReady));
+        assert_eq!(self.response(ticket), Ok(Response::ReadReady));
         let request = pb::RangeRequest {
             key: Bytes::copy_from_slice(key.as_bytes()),
             ..Default::default()

@@ -13,16 +13,16 @@ use quorate_proto::mvccpb::KeyValue;
 use super::cluster::Cluster;
 
 /// Three members with a few keys and a checkpoint each, which are compared from then on.
-fn compared(everything: bool, compactions: bool) -> Cluster {
+fn cluster_with_checks(corrupt_check: bool, compact_hash_check: bool) -> Cluster {
     let mut cluster = Cluster::new(3);
-    (cluster.compares, cluster.compares_compactions) = (everything, compactions);
+    (cluster.corrupt_check, cluster.compact_hash_check) = (corrupt_check, compact_hash_check);
     for number in 0..5 {
         let ticket = cluster.put(1, &format!("key{number}"), "value");
-        cluster.answer(ticket).unwrap();
+        cluster.response(ticket).unwrap();
     }
     for id in 1..=3 {
         let ticket = cluster.request(id, |_| Request::Checkpoint);
-        cluster.answer(ticket).unwrap();
+        cluster.response(ticket).unwrap();
     }
     for id in 1..=3 {
         cluster.restart(id);
@@ -35,7 +35,7 @@ fn compared(everything: bool, compactions: bool) -> Cluster {
 
 /// Ends a member's process and gives its newest key another value in its image, soundly written.
 fn corrupt(cluster: &mut Cluster, id: u64) {
-    alter(cluster, id, |rows| {
+    edit_checkpoint(cluster, id, |rows| {
         let newest = rows.last_mut().expect("there are keys");
         let mut record = KeyValue::decode(newest.key_value.clone()).unwrap();
         record.value = Bytes::from_static(b"other");
@@ -44,11 +44,11 @@ fn corrupt(cluster: &mut Cluster, id: u64) {
 }
 
 /// Ends a member's process, changes the rows of its image, soundly written, and starts it again.
-fn alter(cluster: &mut Cluster, id: u64, change: impl FnOnce(&mut Vec<Row>)) {
+fn edit_checkpoint(cluster: &mut Cluster, id: u64, change: impl FnOnce(&mut Vec<Row>)) {
     cluster.nodes.remove(&id);
     let files = &mut cluster.disks.get_mut(&id).unwrap().files;
-    let image = files.open(DATABASE).unwrap().read().unwrap();
-    let loaded = checkpoint::load(image).unwrap();
+    let db_file = files.open(DATABASE).unwrap().read().unwrap();
+    let loaded = checkpoint::load(db_file).unwrap();
     let mut rows: Vec<Row> = loaded.rows.map(Result::unwrap).collect();
     change(&mut rows);
     let contents = loaded.contents;
@@ -66,7 +66,7 @@ fn follower(cluster: &Cluster) -> u64 {
 
 fn compact(cluster: &mut Cluster, revision: i64) -> Result<Response, RequestError> {
     let ticket = cluster.compact(1, revision, true);
-    cluster.answer(ticket)
+    cluster.response(ticket)
 }
 
 fn delete_everything(cluster: &mut Cluster) {
@@ -76,7 +76,7 @@ fn delete_everything(cluster: &mut Cluster) {
         prev_kv: false,
     };
     let ticket = cluster.propose(1, |request| request.delete_range = Some(everything));
-    cluster.answer(ticket).unwrap();
+    cluster.response(ticket).unwrap();
 }
 
 fn wait_for_alarm(cluster: &mut Cluster, member: u64) {
@@ -91,8 +91,8 @@ fn wait_for_alarm(cluster: &mut Cluster, member: u64) {
 }
 
 #[test]
-fn equal_members_are_compared_in_peace() {
-    let mut cluster = compared(true, true);
+fn identical_members_raise_no_alarm() {
+    let mut cluster = cluster_with_checks(true, true);
     compact(&mut cluster, 4).unwrap();
     let end = cluster.now.after(std::time::Duration::from_secs(10));
     cluster.run_until("ten seconds", |cluster| cluster.now >= end);
@@ -101,13 +101,13 @@ fn equal_members_are_compared_in_peace() {
 }
 
 #[test]
-fn a_follower_with_another_value_is_named_and_writes_are_refused() {
-    let mut cluster = compared(true, false);
-    let damaged = follower(&cluster);
-    corrupt(&mut cluster, damaged);
-    wait_for_alarm(&mut cluster, damaged);
+fn diverged_follower_raises_an_alarm_that_rejects_writes() {
+    let mut cluster = cluster_with_checks(true, false);
+    let corrupted = follower(&cluster);
+    corrupt(&mut cluster, corrupted);
+    wait_for_alarm(&mut cluster, corrupted);
     let ticket = cluster.put(1, "key", "value");
-    assert_eq!(cluster.answer(ticket), Err(RequestError::Corrupt));
+    assert_eq!(cluster.response(ticket), Err(RequestError::Corrupt));
     assert_eq!(compact(&mut cluster, 3), Err(RequestError::Corrupt));
     assert_eq!(
         cluster.read(1, "key0").as_deref(),
@@ -117,17 +117,17 @@ fn a_follower_with_another_value_is_named_and_writes_are_refused() {
 }
 
 #[test]
-fn the_hash_of_a_compaction_names_the_one_who_leads_with_other_data() {
-    let mut cluster = compared(false, true);
+fn compaction_hash_check_identifies_a_diverged_leader() {
+    let mut cluster = cluster_with_checks(false, true);
     let leader = cluster.leader();
     corrupt(&mut cluster, leader);
     let ticket = cluster.request(leader, |_| Request::ReadIndex);
-    cluster.answer(ticket).unwrap();
-    let now_leading = cluster.leader();
-    if now_leading != leader {
+    cluster.response(ticket).unwrap();
+    let current_leader = cluster.leader();
+    if current_leader != leader {
         let target = Some(MemberId(leader));
-        let ticket = cluster.request(now_leading, |_| Request::TransferLeader(target));
-        cluster.answer(ticket).unwrap();
+        let ticket = cluster.request(current_leader, |_| Request::TransferLeader(target));
+        cluster.response(ticket).unwrap();
     }
     let revision = cluster.nodes[&leader].view().revision().0;
     compact(&mut cluster, revision).unwrap();
@@ -135,29 +135,29 @@ fn the_hash_of_a_compaction_names_the_one_who_leads_with_other_data() {
 }
 
 #[test]
-fn a_follower_that_is_ahead_is_named_although_no_key_is_left() {
-    let mut cluster = compared(true, false);
-    let damaged = follower(&cluster);
+fn follower_with_a_higher_revision_is_detected_in_an_empty_keyspace() {
+    let mut cluster = cluster_with_checks(true, false);
+    let corrupted = follower(&cluster);
     delete_everything(&mut cluster);
-    let ticket = cluster.request(damaged, |_| Request::Checkpoint);
-    cluster.answer(ticket).unwrap();
-    alter(&mut cluster, damaged, |rows| {
+    let ticket = cluster.request(corrupted, |_| Request::Checkpoint);
+    cluster.response(ticket).unwrap();
+    edit_checkpoint(&mut cluster, corrupted, |rows| {
         let newest = rows.last().expect("tombstones");
-        let again = Row {
+        let extra = Row {
             main: newest.main + 1,
             sub: 0,
             ..newest.clone()
         };
-        rows.push(again);
+        rows.push(extra);
     });
-    wait_for_alarm(&mut cluster, damaged);
+    wait_for_alarm(&mut cluster, corrupted);
 }
 
 #[test]
-fn a_member_that_cannot_be_asked_is_not_blamed() {
-    let mut cluster = compared(true, true);
-    let damaged = follower(&cluster);
-    cluster.nodes.remove(&damaged);
+fn unreachable_member_raises_no_alarm() {
+    let mut cluster = cluster_with_checks(true, true);
+    let corrupted = follower(&cluster);
+    cluster.nodes.remove(&corrupted);
     let end = cluster.now.after(std::time::Duration::from_secs(5));
     cluster.run_until("five seconds", |cluster| cluster.now >= end);
     assert!(!cluster.findings.is_empty(), "it was asked");

@@ -16,7 +16,7 @@ fn propose(
     fill: impl FnOnce(&mut pb::InternalRaftRequest),
 ) -> Response {
     let ticket = cluster.propose(id, fill);
-    cluster.answer(ticket).expect("it is applied")
+    cluster.response(ticket).expect("it is applied")
 }
 
 fn put_operation(key: &str, value: &str) -> pb::RequestOp {
@@ -31,11 +31,11 @@ fn put_operation(key: &str, value: &str) -> pb::RequestOp {
 }
 
 #[test]
-fn each_member_counts_what_it_applied_and_the_leader_what_it_renewed() {
+fn all_members_count_applied_requests_and_only_the_leader_counts_renewals() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.leader();
     let ticket = cluster.put(leader, "a", "12345");
-    cluster.answer(ticket).expect("it is put");
+    cluster.response(ticket).expect("it is put");
     propose(&mut cluster, leader, |request| {
         let success = vec![put_operation("b", "1"), put_operation("c", "1")];
         request.txn = Some(pb::TxnRequest {
@@ -52,10 +52,10 @@ fn each_member_counts_what_it_applied_and_the_leader_what_it_renewed() {
     });
     for (lease, ttl) in [(7, 60), (8, 64), (9, 65)] {
         let ticket = cluster.grant(leader, lease, ttl);
-        cluster.answer(ticket).expect("it is granted");
+        cluster.response(ticket).expect("it is granted");
     }
     let ticket = cluster.request(leader, |_| Request::LeaseRenew(LeaseId(7)));
-    cluster.answer(ticket).expect("it is renewed");
+    cluster.response(ticket).expect("it is renewed");
     propose(&mut cluster, leader, |request| {
         request.lease_revoke = Some(pb::LeaseRevokeRequest { id: 8 });
     });
@@ -89,7 +89,7 @@ fn each_member_counts_what_it_applied_and_the_leader_what_it_renewed() {
 }
 
 #[test]
-fn a_compaction_goes_on_by_itself_and_leaves_time_to_others() {
+fn compaction_runs_in_the_background_with_pauses() {
     let mut cluster = Cluster::new(1);
     for value in ["old", "new"] {
         propose(&mut cluster, 1, |request| {
@@ -121,14 +121,14 @@ fn a_compaction_goes_on_by_itself_and_leaves_time_to_others() {
 }
 
 #[test]
-fn a_lent_stopwatch_times_each_request_and_nothing_else_is_told() {
+fn apply_latency_is_reported_only_with_a_stopwatch() {
     fn ticks() -> Duration {
         static TICKS: AtomicU64 = AtomicU64::new(0);
         Duration::from_millis(TICKS.fetch_add(1, Ordering::Relaxed))
     }
     let mut cluster = Cluster::new(1);
     let ticket = cluster.put(1, "a", "1");
-    cluster.answer(ticket).expect("it is put");
+    cluster.response(ticket).expect("it is put");
     let untimed = cluster
         .nodes
         .get_mut(&1)
@@ -142,7 +142,7 @@ fn a_lent_stopwatch_times_each_request_and_nothing_else_is_told() {
         .expect("it runs")
         .set_stopwatch(ticks);
     let ticket = cluster.put(1, "a", "2");
-    cluster.answer(ticket).expect("it is put");
+    cluster.response(ticket).expect("it is put");
     let node = cluster.nodes.get_mut(&1).expect("it runs");
     let applied: Vec<_> = node.take_applied().collect();
     assert_eq!(applied.len(), 1);

@@ -8,17 +8,17 @@ use quorate_proto::raftpb::MessageType;
 use super::cluster::{Cluster, TICK};
 
 /// How many ticks pass before a member that hears of nobody asks for votes.
-fn ticks_of_waiting(begin: fn(Config, Recovered, Time) -> Node) -> u32 {
+fn ticks_until_pre_vote(new_node: fn(Config, Recovered, Time) -> Node) -> u32 {
     let mut cluster = Cluster::new(3);
     let recovered = cluster.recovered(1);
     let mut now = cluster.now;
-    let mut node = begin(cluster.config(1), recovered, now);
+    let mut node = new_node(cluster.config(1), recovered, now);
     let mut outputs = Vec::new();
-    let asks = |output: &Output| matches!(output, Output::Send { message, .. } if message.r#type() == MessageType::MsgPreVote);
+    let is_pre_vote = |output: &Output| matches!(output, Output::Send { message, .. } if message.r#type() == MessageType::MsgPreVote);
     for tick in 0..100 {
         node.handle(now, Input::Wake);
         node.flush(&mut outputs);
-        if outputs.iter().any(asks) {
+        if outputs.iter().any(is_pre_vote) {
             return tick;
         }
         now = now.after(TICK);
@@ -27,22 +27,28 @@ fn ticks_of_waiting(begin: fn(Config, Recovered, Time) -> Node) -> u32 {
 }
 
 #[test]
-fn the_first_election_timeout_is_short_unless_the_member_is_patient() {
-    let (hasty, patient) = (ticks_of_waiting(Node::new), ticks_of_waiting(Node::patient));
+fn tick_advance_shortens_the_first_election_timeout() {
+    let (with_advance, without_advance) = (
+        ticks_until_pre_vote(Node::new),
+        ticks_until_pre_vote(Node::without_tick_advance),
+    );
     // A timeout has 10 to 19 ticks, of which a process in a hurry counts nine at once.
-    assert!(hasty < 10 && patient >= 10, "{hasty} and {patient}");
+    assert!(
+        with_advance < 10 && without_advance >= 10,
+        "{with_advance} and {without_advance}"
+    );
 }
 
 /// A new process of a member, as the server begins it.
 fn restart(cluster: &mut Cluster, id: u64) {
     let recovered = cluster.recovered(id);
-    let mut node = Node::patient(cluster.config(id), recovered, cluster.now);
-    node.stand_again();
+    let mut node = Node::without_tick_advance(cluster.config(id), recovered, cluster.now);
+    node.campaign_on_restart();
     cluster.nodes.insert(id, node);
 }
 
 /// Half an election timeout passes.
-fn wait(cluster: &mut Cluster) {
+fn wait_half_election_timeout(cluster: &mut Cluster) {
     let until = cluster.now.after(5 * TICK);
     while cluster.now < until {
         cluster.step();
@@ -50,31 +56,31 @@ fn wait(cluster: &mut Cluster) {
 }
 
 #[test]
-fn after_all_were_down_the_last_leader_leads_as_soon_as_it_reaches_the_others() {
-    for is_reached in [true, false] {
+fn previous_leader_is_reelected_promptly_after_a_full_restart() {
+    for is_connected in [true, false] {
         let mut cluster = Cluster::new(3);
         let leader = cluster.leader();
         let term = cluster.status(leader).term;
         cluster.network.clear();
         (1..=3).for_each(|id| restart(&mut cluster, id));
-        if !is_reached {
-            cluster.cut_off = vec![leader];
+        if !is_connected {
+            cluster.partitioned = vec![leader];
             cluster.step();
             cluster.step();
-            cluster.cut_off.clear();
+            cluster.partitioned.clear();
             cluster.step();
             assert!(!cluster.nodes.values().any(Node::is_leader));
             let (member, is_active) = (MemberId(leader % 3 + 1), true);
             cluster.handle(leader, Input::PeerActivity { member, is_active });
         }
-        wait(&mut cluster);
+        wait_half_election_timeout(&mut cluster);
         assert!(cluster.nodes[&leader].is_leader());
         assert_eq!(cluster.status(leader).term.0, term.0 + 1);
     }
 }
 
 #[test]
-fn the_last_leader_disturbs_no_successor() {
+fn restarted_leader_does_not_disrupt_its_successor() {
     let mut cluster = Cluster::new(3);
     let first = cluster.leader();
     cluster.nodes.remove(&first);
@@ -82,22 +88,22 @@ fn the_last_leader_disturbs_no_successor() {
         it.nodes.values().any(Node::is_leader)
     });
     let second = cluster.leader();
-    wait(&mut cluster);
+    wait_half_election_timeout(&mut cluster);
     let term = cluster.status(second).term;
     restart(&mut cluster, first);
-    wait(&mut cluster);
+    wait_half_election_timeout(&mut cluster);
     assert_eq!(cluster.status(first).leader, Some(MemberId(second)));
     assert_eq!(cluster.status(second).term, term);
 }
 
 #[test]
-fn a_member_that_is_alone_leads_right_after_a_long_replay() {
+fn single_member_leads_right_after_a_long_replay() {
     let mut cluster = Cluster::new(1);
     let tickets: Vec<_> = (0..11_000).map(|_| cluster.put(1, "key", "old")).collect();
-    cluster.answer(tickets[tickets.len() - 1]).unwrap();
+    cluster.response(tickets[tickets.len() - 1]).unwrap();
     // By it the log learns that the others are committed.
     let ticket = cluster.put(1, "key", "new");
-    cluster.answer(ticket).unwrap();
+    cluster.response(ticket).unwrap();
     cluster.restart(1);
     cluster.flush(1);
     assert!(cluster.nodes[&1].is_leader());

@@ -13,18 +13,18 @@ fn unhex(text: &str) -> Bytes {
 
 /// Requests that a client of etcd may not be able to send are among them, too.
 #[test]
-fn no_request_that_go_reads_ends_a_member_unless_its_kind_is_unknown() {
+fn entries_that_go_decodes_stop_a_member_only_if_their_type_is_unknown() {
     let payloads: Vec<Bytes> = include_str!("../../../proto/tests/go_reads.txt")
         .lines()
         .map(|line| line.split(' ').collect::<Vec<_>>())
-        .filter(|words| words[0] == "InternalRaftRequest" && words[2] == "read")
-        .map(|words| unhex(words[1]))
-        .filter(|payload| entry::obstacle(payload).is_none())
+        .filter(|fields| fields[0] == "InternalRaftRequest" && fields[2] == "read")
+        .map(|fields| unhex(fields[1]))
+        .filter(|payload| entry::unsupported_reason(payload).is_none())
         .collect();
     assert!(payloads.len() > 50, "{} are left", payloads.len());
     let mut cluster = Cluster::new(1);
     let ticket = cluster.put(1, "key", "value");
-    cluster.answer(ticket).unwrap();
+    cluster.response(ticket).unwrap();
     let disk = cluster.disks.get_mut(&1).unwrap();
     let last = *disk.entries.last_key_value().expect("entries").0;
     let term = disk.hard_state.term;

@@ -2,14 +2,14 @@
 //!
 //! The simulator does this with faults.
 
-mod alone;
+mod backups;
 mod cluster;
 mod corruption;
 mod counts;
 mod downgrade;
 mod elections;
 mod entries;
-mod images;
+mod force_new_cluster;
 mod leases;
 mod members;
 mod memory_disk;
@@ -33,10 +33,10 @@ use quorate_proto::{etcdserverpb as pb, raftpb};
 use cluster::Cluster;
 
 #[test]
-fn one_member_serves_and_keeps_what_it_acknowledged() {
+fn single_member_keeps_acknowledged_writes_across_restart() {
     let mut cluster = Cluster::new(1);
     let ticket = cluster.put(1, "foo", "bar");
-    let Ok(Response::Put(response)) = cluster.answer(ticket) else {
+    let Ok(Response::Put(response)) = cluster.response(ticket) else {
         panic!("a put")
     };
     assert_eq!(response.header.unwrap().revision, 2);
@@ -47,11 +47,11 @@ fn one_member_serves_and_keeps_what_it_acknowledged() {
 }
 
 #[test]
-fn every_member_of_three_takes_writes_and_reads() {
+fn every_member_serves_writes_and_reads() {
     let mut cluster = Cluster::new(3);
     for id in 1..=3 {
         let ticket = cluster.put(id, "key", &format!("from {id}"));
-        cluster.answer(ticket).unwrap();
+        cluster.response(ticket).unwrap();
         for reader in 1..=3 {
             assert_eq!(cluster.read(reader, "key"), Some(format!("from {id}")));
         }
@@ -63,18 +63,18 @@ fn every_member_of_three_takes_writes_and_reads() {
 fn nothing_is_acknowledged_before_a_quorum_is_durable() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.leader();
-    cluster.stalled = vec![1, 2, 3];
+    cluster.stalled_disks = vec![1, 2, 3];
     let ticket = cluster.put(leader, "foo", "bar");
     for _ in 0..50 {
         cluster.step();
     }
-    assert!(!cluster.answers.contains_key(&ticket));
-    cluster.report_writes();
-    assert!(cluster.answer(ticket).is_ok());
+    assert!(!cluster.responses.contains_key(&ticket));
+    cluster.resume_disks();
+    assert!(cluster.response(ticket).is_ok());
 }
 
 #[test]
-fn a_lost_leader_is_replaced_and_its_follower_catches_up_from_the_disk() {
+fn failed_leader_is_replaced_and_catches_up_from_the_wal() {
     let mut cluster = Cluster::new(3);
     cluster.log_bytes_in_memory_max = 1000;
     let first = cluster.leader();
@@ -94,7 +94,7 @@ fn a_lost_leader_is_replaced_and_its_follower_catches_up_from_the_disk() {
             &format!("key{number}"),
             "some value that takes some room in the log",
         );
-        cluster.answer(ticket).unwrap();
+        cluster.response(ticket).unwrap();
     }
     cluster.restart(first);
     let applied = cluster.status(cluster.leader()).applied;
@@ -108,7 +108,7 @@ fn a_lost_leader_is_replaced_and_its_follower_catches_up_from_the_disk() {
 }
 
 #[test]
-fn while_keys_are_only_added_the_log_after_the_checkpoint_stays_short() {
+fn wal_replay_stays_short_under_insert_only_load() {
     let mut cluster = Cluster::new(1);
     cluster.checkpoint_bytes_min = 2_000;
     cluster.restart(1);
@@ -116,7 +116,7 @@ fn while_keys_are_only_added_the_log_after_the_checkpoint_stays_short() {
     let count = 500;
     for number in 0..count {
         let ticket = cluster.put(1, &format!("key{number}"), value);
-        cluster.answer(ticket).unwrap();
+        cluster.response(ticket).unwrap();
     }
     let applied = cluster.status(1).applied;
     let last = cluster.checkpoints.last().expect("a checkpoint");
@@ -138,10 +138,10 @@ fn checkpoints_after(cluster: &mut Cluster, seconds: u64) -> usize {
 }
 
 #[test]
-fn a_quiet_member_checkpoints_its_changes_once_and_a_large_store_waits_longer() {
+fn idle_member_checkpoints_once_after_a_delay_that_grows_with_store_size() {
     let mut cluster = Cluster::new(1);
     let ticket = cluster.put(1, "key", "value");
-    cluster.answer(ticket).unwrap();
+    cluster.response(ticket).unwrap();
     assert_eq!(checkpoints_after(&mut cluster, 20), 0);
     assert_eq!(checkpoints_after(&mut cluster, 15), 1);
     assert_eq!(cluster.checkpoints[0], cluster.status(1).applied);
@@ -150,56 +150,57 @@ fn a_quiet_member_checkpoints_its_changes_once_and_a_large_store_waits_longer() 
     // 20 MiB at 256 KiB/s are 80 seconds.
     for number in 0..40 {
         let ticket = cluster.put(1, &format!("key{number}"), &"x".repeat(512 << 10));
-        cluster.answer(ticket).unwrap();
+        cluster.response(ticket).unwrap();
     }
     assert_eq!(checkpoints_after(&mut cluster, 70), 1);
     assert_eq!(checkpoints_after(&mut cluster, 15), 2);
 }
 
 #[test]
-fn a_member_that_purges_its_log_right_after_a_restart_can_lead_at_once() {
+fn member_can_lead_right_after_restart_and_wal_purge() {
     let mut cluster = Cluster::new(3);
     cluster.log_bytes_in_memory_max = 1_000;
     for round in 0..3 {
         let leader = cluster.leader();
         for number in 0..30 {
             let put = cluster.put(leader, &format!("key{number}"), "some value");
-            cluster.answer(put).unwrap();
+            cluster.response(put).unwrap();
         }
         let next = leader % 3 + 1;
         cluster.restart(next);
         let checkpoint = cluster.request(next, |_| Request::Checkpoint);
         let target = Some(MemberId(next));
-        let hand_over = cluster.request(leader, |_| Request::TransferLeader(target));
+        let transfer = cluster.request(leader, |_| Request::TransferLeader(target));
         let done = Ok(Response::LeaderTransferred(MemberId(next)));
-        assert_eq!(cluster.answer(hand_over), done, "round {round}");
-        cluster.answer(checkpoint).unwrap();
+        assert_eq!(cluster.response(transfer), done, "round {round}");
+        cluster.response(checkpoint).unwrap();
         let put = cluster.put(next, "key", "led");
-        cluster.answer(put).unwrap();
+        cluster.response(put).unwrap();
     }
 }
 
 #[test]
-fn leadership_is_handed_over_on_request() {
+fn leadership_is_transferred_on_request() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.leader();
     let target = if leader == 1 { 2 } else { 1 };
     let ticket = cluster.request(leader, |_| Request::TransferLeader(Some(MemberId(target))));
     assert_eq!(
-        cluster.answer(ticket),
+        cluster.response(ticket),
         Ok(Response::LeaderTransferred(MemberId(target)))
     );
     let follower = cluster.request(leader, |_| Request::TransferLeader(Some(MemberId(leader))));
-    assert_eq!(cluster.answer(follower), Err(RequestError::NotLeader));
-    let stranger = cluster.request(target, |_| Request::TransferLeader(Some(MemberId(99))));
+    assert_eq!(cluster.response(follower), Err(RequestError::NotLeader));
+    let to_unknown_member =
+        cluster.request(target, |_| Request::TransferLeader(Some(MemberId(99))));
     assert_eq!(
-        cluster.answer(stranger),
+        cluster.response(to_unknown_member),
         Err(RequestError::BadLeaderTransferee)
     );
 }
 
 #[test]
-fn a_read_that_was_asked_of_a_lost_leader_is_asked_of_the_next_one_at_once() {
+fn pending_read_index_is_retried_immediately_with_a_new_leader() {
     // At times that are spread over what a retry waits for.
     for steps in (0..50).step_by(5) {
         let mut cluster = Cluster::new(3);
@@ -212,14 +213,14 @@ fn a_read_that_was_asked_of_a_lost_leader_is_asked_of_the_next_one_at_once() {
             let leader = cluster.status(follower).leader;
             leader.is_some_and(|next| cluster.nodes.contains_key(&next.0))
         });
-        let known = cluster.now;
-        assert_eq!(cluster.answer(read), Ok(Response::ReadReady));
-        assert!(cluster.now.since(known) < Duration::from_millis(100));
+        let leader_known_at = cluster.now;
+        assert_eq!(cluster.response(read), Ok(Response::ReadReady));
+        assert!(cluster.now.since(leader_known_at) < Duration::from_millis(100));
     }
 }
 
 #[test]
-fn what_a_peer_passes_on_harms_nobody_if_it_says_a_term_or_is_empty() {
+fn forwarded_messages_with_a_term_or_no_entries_are_harmless() {
     use quorate_proto::raftpb::MessageType;
     let mut cluster = Cluster::new(3);
     let leader = cluster.leader();
@@ -253,23 +254,23 @@ fn what_a_peer_passes_on_harms_nobody_if_it_says_a_term_or_is_empty() {
         }
     }
     let put = cluster.put(from, "key", "value");
-    cluster.answer(put).unwrap();
+    cluster.response(put).unwrap();
 }
 
 #[test]
-fn leadership_is_not_handed_over_to_a_member_that_has_just_gone() {
+fn leadership_transfer_skips_an_unreachable_member() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.leader();
     // Of two equals it would be this one.
     let others = cluster.nodes.keys().filter(|id| **id != leader);
-    let gone = *others.max().expect("there are two");
-    cluster.nodes.remove(&gone);
-    cluster.handle(leader, Input::Unreachable(MemberId(gone)));
+    let unreachable = *others.max().expect("there are two");
+    cluster.nodes.remove(&unreachable);
+    cluster.handle(leader, Input::Unreachable(MemberId(unreachable)));
     let ticket = cluster.request(leader, |_| Request::TransferLeader(None));
-    let stays = MemberId(6 - leader - gone);
+    let remaining = MemberId(6 - leader - unreachable);
     assert_eq!(
-        cluster.answer(ticket),
-        Ok(Response::LeaderTransferred(stays))
+        cluster.response(ticket),
+        Ok(Response::LeaderTransferred(remaining))
     );
 }
 
@@ -288,8 +289,8 @@ fn a_request_without_a_quorum_times_out_with_etcds_error() {
     }
     let put = cluster.put(leader, "foo", "bar");
     let read = cluster.request(leader, |_| Request::ReadIndex);
-    assert_eq!(cluster.answer(put), Err(RequestError::Timeout));
-    assert_eq!(cluster.answer(read), Err(RequestError::Timeout));
+    assert_eq!(cluster.response(put), Err(RequestError::Timeout));
+    assert_eq!(cluster.response(read), Err(RequestError::Timeout));
     assert_eq!(
         cluster.status(leader).leader,
         None,
@@ -298,28 +299,28 @@ fn a_request_without_a_quorum_times_out_with_etcds_error() {
 }
 
 /// Three members whose leader has just granted lease 77, of three seconds, and put the key "leased" with it.
-fn with_leased() -> (Cluster, u64) {
+fn cluster_with_leased_key() -> (Cluster, u64) {
     let mut cluster = Cluster::new(3);
     let leader = cluster.leader();
     let grant = cluster.grant(leader, 77, 3);
-    cluster.answer(grant).unwrap();
-    put_leased(&mut cluster, leader);
+    cluster.response(grant).unwrap();
+    put_leased_key(&mut cluster, leader);
     (cluster, leader)
 }
 
 /// Puts the key "leased" with lease 77.
-fn put_leased(cluster: &mut Cluster, id: u64) {
+fn put_leased_key(cluster: &mut Cluster, id: u64) {
     let put = pb::PutRequest {
         key: Bytes::from_static(b"leased"),
         lease: 77,
         ..Default::default()
     };
     let put = cluster.propose(id, |request| request.put = Some(put));
-    cluster.answer(put).unwrap();
+    cluster.response(put).unwrap();
 }
 
 /// Whether the key is gone on all members.
-fn is_leased_gone(cluster: &Cluster) -> bool {
+fn is_leased_key_deleted(cluster: &Cluster) -> bool {
     let key = pb::RangeRequest {
         key: Bytes::from_static(b"leased"),
         ..Default::default()
@@ -331,51 +332,51 @@ fn is_leased_gone(cluster: &Cluster) -> bool {
 }
 
 #[test]
-fn a_lease_ends_by_the_leaders_clock_and_takes_its_keys_along() {
-    let (mut cluster, leader) = with_leased();
-    let granted = cluster.now;
+fn lease_expires_by_the_leaders_clock_and_deletes_its_keys() {
+    let (mut cluster, leader) = cluster_with_leased_key();
+    let granted_at = cluster.now;
     assert!(cluster.read(leader, "leased").is_some());
-    cluster.run_until("the end of the lease", is_leased_gone);
+    cluster.run_until("the end of the lease", is_leased_key_deleted);
     assert!(
-        cluster.now.since(granted) >= Duration::from_millis(2_900),
+        cluster.now.since(granted_at) >= Duration::from_millis(2_900),
         "not before its time"
     );
 }
 
 #[test]
-fn a_lease_that_ends_while_leadership_is_handed_over_does_not_keep_the_driver_busy() {
-    let (mut cluster, leader) = with_leased();
-    let granted = cluster.now;
-    let since = |cluster: &Cluster| cluster.now.since(granted);
+fn lease_expiry_during_leadership_transfer_does_not_busy_loop() {
+    let (mut cluster, leader) = cluster_with_leased_key();
+    let granted_at = cluster.now;
+    let since = |cluster: &Cluster| cluster.now.since(granted_at);
     cluster.run_until("most of its time is over", |cluster| {
         since(cluster) >= Duration::from_millis(2_500)
     });
     // The next leader does not answer, so that the hand-over lasts until it is given up.
     let next = if leader == 1 { 2 } else { 1 };
     cluster.step();
-    cluster.cut_off.push(next);
-    let hand_over = Request::TransferLeader(Some(MemberId(next)));
-    let ticket = cluster.request(leader, |_| hand_over);
+    cluster.partitioned.push(next);
+    let transfer = Request::TransferLeader(Some(MemberId(next)));
+    let ticket = cluster.request(leader, |_| transfer);
     cluster.run_until("the hand-over is given up", |cluster| {
         let deadline = cluster.nodes[&leader].deadline();
         assert!(deadline > cluster.now, "after {:?}", since(cluster));
-        cluster.answers.contains_key(&ticket)
+        cluster.responses.contains_key(&ticket)
     });
     assert!(
         since(&cluster) >= Duration::from_secs(3),
         "it ended meanwhile"
     );
-    assert!(cluster.answer(ticket).is_err());
-    cluster.cut_off.clear();
-    cluster.run_until("the end of the lease", is_leased_gone);
+    assert!(cluster.response(ticket).is_err());
+    cluster.partitioned.clear();
+    cluster.run_until("the end of the lease", is_leased_key_deleted);
 }
 
 #[test]
-fn an_empty_entry_in_the_middle_of_a_term_prolongs_no_lease() {
-    let (mut cluster, leader) = with_leased();
-    let granted = cluster.now;
+fn empty_entry_within_a_term_does_not_extend_leases() {
+    let (mut cluster, leader) = cluster_with_leased_key();
+    let granted_at = cluster.now;
     cluster.run_until("most of its time is over", |cluster| {
-        cluster.now.since(granted) >= Duration::from_secs(2)
+        cluster.now.since(granted_at) >= Duration::from_secs(2)
     });
     // raft-rs puts such an entry where it refuses a change of the members.
     let applied = cluster.status(leader).applied;
@@ -383,39 +384,39 @@ fn an_empty_entry_in_the_middle_of_a_term_prolongs_no_lease() {
     cluster.run_until("it is applied", |cluster| {
         cluster.status(leader).applied > applied
     });
-    cluster.run_until("the end of the lease", is_leased_gone);
-    let lasted = cluster.now.since(granted);
-    assert!(lasted < Duration::from_secs(4), "{lasted:?}");
+    cluster.run_until("the end of the lease", is_leased_key_deleted);
+    let lifetime = cluster.now.since(granted_at);
+    assert!(lifetime < Duration::from_secs(4), "{lifetime:?}");
 }
 
 #[test]
-fn a_leader_that_was_deposed_unawares_renews_nothing() {
+fn stale_leader_does_not_renew_leases() {
     let mut cluster = Cluster::new(3);
     let old = cluster.leader();
     let grant = cluster.grant(old, 77, 60);
-    cluster.answer(grant).unwrap();
+    cluster.response(grant).unwrap();
     let renewal = cluster.request(old, |_| Request::LeaseRenew(LeaseId(77)));
     let renewed = Ok(Response::LeaseRenewed { ttl: 60 });
-    assert_eq!(cluster.answer(renewal), renewed, "who leads renews");
+    assert_eq!(cluster.response(renewal), renewed, "who leads renews");
 
     // It stands still for as long as the others need to elect another one, and wakes up cut off.
-    let stood_still = cluster.nodes.remove(&old).unwrap();
+    let paused = cluster.nodes.remove(&old).unwrap();
     cluster.run_until("another leader", |cluster| {
         cluster.nodes.values().any(Node::is_leader)
     });
-    let others = std::mem::replace(&mut cluster.nodes, BTreeMap::from([(old, stood_still)]));
+    let others = std::mem::replace(&mut cluster.nodes, BTreeMap::from([(old, paused)]));
     let late = cluster.request(old, |_| Request::LeaseRenew(LeaseId(77)));
     cluster.flush(old);
     assert!(cluster.nodes[&old].is_leader(), "it has not heard of it");
-    assert!(!cluster.answers.contains_key(&late));
+    assert!(!cluster.responses.contains_key(&late));
 
     // What it then hears makes it say that it is not the one to ask.
     cluster.nodes.extend(others);
-    assert_eq!(cluster.answer(late), Err(RequestError::NotLeader));
+    assert_eq!(cluster.response(late), Err(RequestError::NotLeader));
 }
 
 #[test]
-fn log_and_checkpoint_that_do_not_fit_are_refused() {
+fn inconsistent_wal_and_checkpoint_are_rejected() {
     let log = LogContents {
         snapshot_index: Index(10),
         snapshot_term: Term(1),

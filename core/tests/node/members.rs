@@ -18,7 +18,7 @@ pub(crate) fn add(id: u64, is_learner: bool) -> MembersChange {
     })
 }
 
-fn text(result: Result<Vec<pb::Member>, RequestError>) -> String {
+fn error_message(result: Result<Vec<pb::Member>, RequestError>) -> String {
     result.expect_err("it is refused").message().to_owned()
 }
 
@@ -39,35 +39,35 @@ impl Cluster {
 
 impl Cluster {
     /// Removes a leader that cannot hand over before, since at that moment it reaches nobody.
-    pub(crate) fn remove_a_leader_without_successor(&mut self, leader: u64) {
+    pub(crate) fn remove_leader_without_transfer(&mut self, leader: u64) {
         for other in self.nodes.keys().copied().collect::<Vec<_>>() {
             if other != leader {
                 self.handle(leader, Input::Unreachable(MemberId(other)));
             }
         }
-        let members = self.change(leader, MembersChange::Remove(MemberId(leader)));
+        let members = self.change_members(leader, MembersChange::Remove(MemberId(leader)));
         assert!(!ids(&members.unwrap()).contains(&leader));
         assert!(self.nodes[&leader].is_leader());
     }
 }
 
 #[test]
-fn one_member_becomes_three_by_learners_and_voters_and_one_again() {
+fn cluster_grows_from_one_to_three_members_and_shrinks_back() {
     let mut cluster = Cluster::new(1);
     let ticket = cluster.put(1, "key", "old");
-    cluster.answer(ticket).unwrap();
-    let members = cluster.change(1, add(2, true)).unwrap();
+    cluster.response(ticket).unwrap();
+    let members = cluster.change_members(1, add(2, true)).unwrap();
     assert_eq!(ids(&members), [1, 2]);
     assert!(members[1].is_learner && members[1].name.is_empty());
     cluster.join(2);
     assert!(cluster.status(2).is_learner);
     assert_eq!(
         cluster
-            .change(1, MembersChange::Promote(MemberId(1)))
+            .change_members(1, MembersChange::Promote(MemberId(1)))
             .unwrap_err(),
         RequestError::MemberNotLearner
     );
-    while cluster.change(1, MembersChange::Promote(MemberId(2)))
+    while cluster.change_members(1, MembersChange::Promote(MemberId(2)))
         == Err(RequestError::LearnerNotReady)
     {
         cluster.step();
@@ -76,19 +76,19 @@ fn one_member_becomes_three_by_learners_and_voters_and_one_again() {
         !cluster.status(2).is_learner
     });
     cluster.connect_all();
-    cluster.change(1, add(3, false)).unwrap();
+    cluster.change_members(1, add(3, false)).unwrap();
     cluster.join(3);
     cluster.connect_all();
     for id in 1..=3 {
         let ticket = cluster.put(id, "key", &format!("from {id}"));
-        cluster.answer(ticket).unwrap();
+        cluster.response(ticket).unwrap();
         assert_eq!(cluster.read(1, "key"), Some(format!("from {id}")));
     }
     for id in [3, 2] {
         let leader = cluster.leader();
-        let asked = if leader == id { 1 } else { leader };
+        let via = if leader == id { 1 } else { leader };
         cluster
-            .change(asked, MembersChange::Remove(MemberId(id)))
+            .change_members(via, MembersChange::Remove(MemberId(id)))
             .unwrap();
         cluster.run_until("the others go on", |cluster| {
             cluster
@@ -103,24 +103,24 @@ fn one_member_becomes_three_by_learners_and_voters_and_one_again() {
         cluster.connect_all();
     }
     let ticket = cluster.put(1, "key", "alone");
-    cluster.answer(ticket).unwrap();
+    cluster.response(ticket).unwrap();
     assert_eq!(cluster.read(1, "key").as_deref(), Some("alone"));
     assert_eq!(ids(&cluster.status(1).members), [1]);
     assert_eq!(cluster.peers[&1], Vec::<u64>::new());
 }
 
 #[test]
-fn what_would_endanger_the_quorum_is_refused_in_etcds_words() {
+fn changes_that_endanger_quorum_are_rejected_with_etcds_errors() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.leader();
     let other = if leader == 1 { 2 } else { 1 };
     assert_eq!(
-        text(cluster.change(leader, add(4, false))),
+        error_message(cluster.change_members(leader, add(4, false))),
         "etcdserver: unhealthy cluster",
         "nobody has been connected for five seconds"
     );
     assert_eq!(
-        text(cluster.change(leader, add(4, true))),
+        error_message(cluster.change_members(leader, add(4, true))),
         "etcdserver: unhealthy cluster"
     );
     let is_active = true;
@@ -128,41 +128,43 @@ fn what_would_endanger_the_quorum_is_refused_in_etcds_words() {
         cluster.handle(leader, Input::PeerActivity { member, is_active });
     }
     assert_eq!(
-        text(cluster.change(leader, MembersChange::Remove(MemberId(other)))),
+        error_message(cluster.change_members(leader, MembersChange::Remove(MemberId(other)))),
         "etcdserver: unhealthy cluster",
         "links that are younger than five seconds do not count"
     );
     cluster.connect_all();
-    cluster.change(leader, add(4, false)).unwrap();
+    cluster.change_members(leader, add(4, false)).unwrap();
     cluster
-        .change(leader, add(5, false))
+        .change_members(leader, add(5, false))
         .expect("three of five are connected");
     assert_eq!(
-        text(cluster.change(leader, add(6, false))),
+        error_message(cluster.change_members(leader, add(6, false))),
         "etcdserver: re-configuration failed due to not enough started members",
         "three are started, and four of six must be"
     );
     let id = MemberId(5);
-    cluster.change(leader, MembersChange::Remove(id)).unwrap();
+    cluster
+        .change_members(leader, MembersChange::Remove(id))
+        .unwrap();
     // Of four, three are started.
     cluster
-        .change(leader, MembersChange::Remove(MemberId(4)))
+        .change_members(leader, MembersChange::Remove(MemberId(4)))
         .unwrap();
     assert_eq!(
-        text(cluster.change(leader, MembersChange::Remove(MemberId(4)))),
+        error_message(cluster.change_members(leader, MembersChange::Remove(MemberId(4)))),
         "etcdserver: member not found",
         "a removed id never comes back"
     );
     assert_eq!(
-        text(cluster.change(leader, add(4, false))),
+        error_message(cluster.change_members(leader, add(4, false))),
         "etcdserver: member not found"
     );
     assert_eq!(
-        text(cluster.change(leader, add(other, false))),
+        error_message(cluster.change_members(leader, add(other, false))),
         "etcdserver: member ID already exist"
     );
     assert_eq!(
-        text(cluster.change(leader, MembersChange::Remove(MemberId(77)))),
+        error_message(cluster.change_members(leader, MembersChange::Remove(MemberId(77)))),
         "etcdserver: member not found"
     );
 }
@@ -176,46 +178,46 @@ fn a_member_can_be_added_while_one_of_five_is_down() {
     cluster.nodes.remove(&down);
     let (member, is_active) = (MemberId(down), false);
     cluster.handle(leader, Input::PeerActivity { member, is_active });
-    let members = cluster.change(leader, add(6, false)).unwrap();
+    let members = cluster.change_members(leader, add(6, false)).unwrap();
     assert_eq!(ids(&members), [1, 2, 3, 4, 5, 6]);
 }
 
 #[test]
-fn a_learner_with_other_urls_is_still_a_learner() {
+fn learner_stays_a_learner_after_a_url_update() {
     let mut cluster = Cluster::new(1);
-    cluster.change(1, add(2, true)).unwrap();
+    cluster.change_members(1, add(2, true)).unwrap();
     cluster.join(2);
     let peer_urls = vec!["http://10.0.0.22:2380".to_owned()];
     let change = MembersChange::UpdateUrls {
         member: MemberId(2),
         peer_urls: peer_urls.clone(),
     };
-    let members = cluster.change(1, change).unwrap();
+    let members = cluster.change_members(1, change).unwrap();
     assert_eq!(members[1].peer_urls, peer_urls);
     assert!(members[1].is_learner);
     // Nor does it count for the quorum: without it, the other one goes on.
     cluster.nodes.remove(&2);
     let put = cluster.put(1, "key", "alone");
-    cluster.answer(put).unwrap();
+    cluster.response(put).unwrap();
 }
 
 #[test]
 fn members_that_never_started_count_against_the_quorum() {
     let mut cluster = Cluster::new(1);
-    cluster.change(1, add(2, false)).unwrap();
+    cluster.change_members(1, add(2, false)).unwrap();
     // Two voters, one of them started: nothing can be decided until the second starts, and it never did.
     assert_eq!(
-        text(cluster.change(1, add(3, false))),
+        error_message(cluster.change_members(1, add(3, false))),
         "etcdserver: re-configuration failed due to not enough started members"
     );
     assert_eq!(
-        text(cluster.change(1, MembersChange::Remove(MemberId(1)))),
+        error_message(cluster.change_members(1, MembersChange::Remove(MemberId(1)))),
         "etcdserver: re-configuration failed due to not enough started members"
     );
 }
 
 #[test]
-fn without_the_strict_check_only_what_cannot_be_is_refused() {
+fn without_the_strict_check_only_invalid_changes_are_rejected() {
     let mut cluster = Cluster::new(3);
     cluster.strict_reconfig_check = false;
     for id in 1..=3 {
@@ -228,59 +230,59 @@ fn without_the_strict_check_only_what_cannot_be_is_refused() {
             .any(quorate_core::node::Node::is_leader)
     });
     let leader = cluster.leader();
-    cluster.change(leader, add(4, true)).unwrap();
+    cluster.change_members(leader, add(4, true)).unwrap();
     assert_eq!(
-        text(cluster.change(leader, add(5, true))),
+        error_message(cluster.change_members(leader, add(5, true))),
         "etcdserver: too many learner members in cluster"
     );
     assert_eq!(
-        text(cluster.change(leader, MembersChange::Promote(MemberId(4)))),
+        error_message(cluster.change_members(leader, MembersChange::Promote(MemberId(4)))),
         "etcdserver: can only promote a learner member which is in sync with leader"
     );
     let follower = if leader == 1 { 2 } else { 1 };
     assert_eq!(
-        cluster.change(follower, MembersChange::Promote(MemberId(4))),
+        cluster.change_members(follower, MembersChange::Promote(MemberId(4))),
         Err(RequestError::NotLeader),
         "only the leader knows"
     );
     assert_eq!(
-        text(cluster.change(leader, MembersChange::Promote(MemberId(9)))),
+        error_message(cluster.change_members(leader, MembersChange::Promote(MemberId(9)))),
         "etcdserver: member not found"
     );
-    let taken = MembersChange::UpdateUrls {
+    let duplicate = MembersChange::UpdateUrls {
         member: MemberId(4),
         peer_urls: member(1).peer_urls,
     };
     assert_eq!(
-        text(cluster.change(leader, taken)),
+        error_message(cluster.change_members(leader, duplicate)),
         "etcdserver: Peer URLs already exists"
     );
     let moved = MembersChange::UpdateUrls {
         member: MemberId(4),
         peer_urls: vec!["http://10.0.0.44:2380".into()],
     };
-    let members = cluster.change(follower, moved).unwrap();
+    let members = cluster.change_members(follower, moved).unwrap();
     assert_eq!(members[3].peer_urls, ["http://10.0.0.44:2380"]);
     assert!(members[3].is_learner);
 }
 
 #[test]
-fn a_removed_leader_tells_the_others_and_stops_by_itself() {
+fn removed_leader_notifies_followers_and_exits() {
     for size in [2, 3] {
         let mut cluster = Cluster::new(size);
         cluster.connect_all();
         let leader = cluster.leader();
-        let asked = cluster.now;
-        cluster.remove_a_leader_without_successor(leader);
-        let refused = cluster.request(leader, |_| Request::ReadIndex);
-        assert_eq!(cluster.answer(refused), Err(RequestError::Stopped));
+        let removed_at = cluster.now;
+        cluster.remove_leader_without_transfer(leader);
+        let read = cluster.request(leader, |_| Request::ReadIndex);
+        assert_eq!(cluster.response(read), Err(RequestError::Stopped));
         cluster.run_until("it stops", |cluster| cluster.stopped.contains_key(&leader));
         assert_eq!(
             cluster.stopped[&leader],
             "the member has been permanently removed from the cluster"
         );
-        let stayed = cluster.now.since(asked);
-        assert!(stayed >= Duration::from_secs(1) && stayed < Duration::from_secs(2));
+        let exit_delay = cluster.now.since(removed_at);
+        assert!(exit_delay >= Duration::from_secs(1) && exit_delay < Duration::from_secs(2));
         cluster.nodes.remove(&leader);
         cluster.run_until("another leader", |cluster| {
             cluster
@@ -290,37 +292,37 @@ fn a_removed_leader_tells_the_others_and_stops_by_itself() {
         });
         let next = cluster.leader();
         let ticket = cluster.put(next, "key", "value");
-        cluster.answer(ticket).unwrap();
+        cluster.response(ticket).unwrap();
     }
 }
 
 #[test]
-fn what_a_follower_is_asked_while_a_removed_leader_leaves_waits_for_the_next_one() {
+fn follower_holds_proposals_until_a_removed_leader_is_replaced() {
     let mut cluster = Cluster::new(3);
     cluster.connect_all();
     let leader = cluster.leader();
-    cluster.remove_a_leader_without_successor(leader);
+    cluster.remove_leader_without_transfer(leader);
     let follower = leader % 3 + 1;
     cluster.run_until("the follower knows", |cluster| {
         !ids(&cluster.status(follower).members).contains(&leader)
     });
     assert_eq!(cluster.status(follower).leader, Some(MemberId(leader)));
     let ticket = cluster.put(follower, "key", "value");
-    cluster.answer(ticket).unwrap();
+    cluster.response(ticket).unwrap();
     assert_ne!(cluster.status(follower).leader, Some(MemberId(leader)));
 }
 
 #[test]
-fn a_leader_hands_over_before_it_is_removed_whoever_asks() {
-    for (size, asks_itself) in [(2, true), (2, false), (3, true), (3, false), (5, false)] {
+fn leader_transfers_leadership_before_its_removal_via_any_member() {
+    for (size, via_leader) in [(2, true), (2, false), (3, true), (3, false), (5, false)] {
         let mut cluster = Cluster::new(size);
         cluster.connect_all();
         let leader = cluster.leader();
         let other = leader % size + 1;
-        let asked = if asks_itself { leader } else { other };
-        let began = cluster.now;
+        let via = if via_leader { leader } else { other };
+        let started_at = cluster.now;
         let term = cluster.nodes[&leader].term();
-        let removal = cluster.request(asked, |_| {
+        let removal = cluster.request(via, |_| {
             Request::ChangeMembers(MembersChange::Remove(MemberId(leader)))
         });
         // What comes right behind it is not lost either, although a leader that hands over takes nothing.
@@ -328,24 +330,24 @@ fn a_leader_hands_over_before_it_is_removed_whoever_asks() {
         let puts: Vec<_> = (1..=size)
             .map(|id| cluster.put(id, "key", &id.to_string()))
             .collect();
-        let Ok(Response::Members(members)) = cluster.answer(removal) else {
+        let Ok(Response::Members(members)) = cluster.response(removal) else {
             panic!("it is removed");
         };
         assert!(!ids(&members).contains(&leader));
         for put in puts {
-            cluster.answer(put).unwrap();
+            cluster.response(put).unwrap();
         }
         let ticket = cluster.put(other, "key", "after");
-        cluster.answer(ticket).unwrap();
+        cluster.response(ticket).unwrap();
         // Shorter than any election timeout, and a single election.
-        assert!(cluster.now.since(began) < Duration::from_millis(500));
+        assert!(cluster.now.since(started_at) < Duration::from_millis(500));
         assert_eq!(cluster.nodes[&other].term().0, term.0 + 1);
         cluster.run_until("it stops", |cluster| cluster.stopped.contains_key(&leader));
     }
 }
 
 #[test]
-fn the_removal_waits_until_the_successor_can_take_it() {
+fn leader_removal_waits_until_the_successor_accepts_conf_changes() {
     let mut cluster = Cluster::new(5);
     cluster.connect_all();
     let leader = cluster.leader();
@@ -353,7 +355,7 @@ fn the_removal_waits_until_the_successor_can_take_it() {
     // An entry on two disks of five: the successor is elected with it before it is committed, and raft-rs drops changes
     // of the members until it is applied.
     let others = (1..=5).filter(|id| ![leader, successor].contains(id));
-    cluster.stalled = others.collect();
+    cluster.stalled_disks = others.collect();
     let put = cluster.put(leader, "key", "value");
     cluster.step();
     cluster.step();
@@ -363,9 +365,9 @@ fn the_removal_waits_until_the_successor_can_take_it() {
     for _ in 0..5 {
         cluster.step();
     }
-    cluster.report_writes();
-    cluster.answer(put).unwrap();
-    let Ok(Response::Members(members)) = cluster.answer(removal) else {
+    cluster.resume_disks();
+    cluster.response(put).unwrap();
+    let Ok(Response::Members(members)) = cluster.response(removal) else {
         panic!("it is removed");
     };
     assert!(!ids(&members).contains(&leader));
@@ -373,12 +375,12 @@ fn the_removal_waits_until_the_successor_can_take_it() {
 }
 
 #[test]
-fn what_is_passed_on_to_a_leader_that_hands_over_goes_to_its_successor() {
+fn proposals_forwarded_during_a_transfer_reach_the_new_leader() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.leader();
     let target = leader % 3 + 1;
     let third = target % 3 + 1;
-    let began = cluster.now;
+    let started_at = cluster.now;
     let transfer = cluster.request(leader, |_| Request::TransferLeader(Some(MemberId(target))));
     // Before the old leader has stepped down, while it knows no leader, and after it knows the new one.
     let puts: Vec<_> = (0..8)
@@ -388,17 +390,17 @@ fn what_is_passed_on_to_a_leader_that_hands_over_goes_to_its_successor() {
             put
         })
         .collect();
-    cluster.answer(transfer).unwrap();
+    cluster.response(transfer).unwrap();
     for put in puts {
-        cluster.answer(put).unwrap();
+        cluster.response(put).unwrap();
     }
-    assert!(cluster.now.since(began) < Duration::from_millis(500));
+    assert!(cluster.now.since(started_at) < Duration::from_millis(500));
     assert_eq!(cluster.read(third, "key").as_deref(), Some("7"));
 }
 
 /// Every etcd in the cluster would panic over them, at this change and at each start after it.
 #[test]
-fn urls_that_etcd_cannot_read_never_reach_the_log() {
+fn urls_that_etcd_cannot_parse_are_never_proposed() {
     let mut cluster = Cluster::new(1);
     for url in [
         "http://{IP}:2380",
@@ -417,13 +419,13 @@ fn urls_that_etcd_cannot_read_never_reach_the_log() {
         });
         let member = MemberId(1);
         let updated = MembersChange::UpdateUrls { member, peer_urls };
-        let nowhere = MembersChange::UpdateUrls {
+        let without_urls = MembersChange::UpdateUrls {
             member,
             peer_urls: Vec::new(),
         };
-        for change in [added, updated, nowhere] {
+        for change in [added, updated, without_urls] {
             assert_eq!(
-                text(cluster.change(1, change)),
+                error_message(cluster.change_members(1, change)),
                 "etcdserver: given member URLs are invalid"
             );
         }
@@ -432,20 +434,20 @@ fn urls_that_etcd_cannot_read_never_reach_the_log() {
 
 /// As in etcd, an update says first that there is no such member, whatever is wrong with the URLs.
 #[test]
-fn an_update_of_an_unknown_member_speaks_of_the_member() {
+fn updating_an_unknown_member_returns_member_not_found() {
     let mut cluster = Cluster::new(1);
     let MembersChange::Add(record) = add(4, true) else {
         unreachable!("it adds");
     };
-    let taken = record.peer_urls.clone();
+    let duplicate = record.peer_urls.clone();
     cluster
-        .change(1, MembersChange::Add(record))
+        .change_members(1, MembersChange::Add(record))
         .expect("a learner");
-    for peer_urls in [Vec::new(), vec!["http://{IP}:2380".to_owned()], taken] {
+    for peer_urls in [Vec::new(), vec!["http://{IP}:2380".to_owned()], duplicate] {
         let member = MemberId(99);
         let updated = MembersChange::UpdateUrls { member, peer_urls };
         assert_eq!(
-            text(cluster.change(1, updated)),
+            error_message(cluster.change_members(1, updated)),
             "etcdserver: member not found"
         );
     }

@@ -6,7 +6,9 @@ use std::io::Read as _;
 use bytes::Bytes;
 use quorate_core::apply::Correction;
 use quorate_core::boundary::{Input, Write};
-use quorate_core::checkpoint::{self, Arrival, Contents, DATABASE, DIRECTORY, MemberRecord};
+use quorate_core::checkpoint::{
+    self, Contents, DATABASE, DIRECTORY, MemberRecord, SnapshotFileWriter,
+};
 use quorate_core::disk::{Disk as _, DiskFile as _};
 use quorate_core::node::{LogContents, Recovered};
 use quorate_core::offline::{self, Survivor};
@@ -142,7 +144,7 @@ fn rewrite(disk: &mut MemoryDisk, change: impl FnOnce(&mut Contents)) {
     let checkpoint::Loaded { mut contents, rows } = checkpoint::load(file).unwrap();
     change(&mut contents);
     let file = disk.create(DATABASE, 0).unwrap();
-    checkpoint::write_image(file, &contents, rows.map(Result::unwrap)).unwrap();
+    checkpoint::write_database(file, &contents, rows.map(Result::unwrap)).unwrap();
 }
 
 fn options() -> wal::Options {
@@ -166,7 +168,7 @@ fn append(replica: &mut Replica<MemoryDisk>, writes: Vec<Write>) {
 }
 
 /// Runs one member, whose peers are down, for several election timeouts.
-fn run_alone(files: &MemoryDisk, id: MemberId, recovered: Recovered) -> Cluster {
+fn run_without_peers(files: &MemoryDisk, id: MemberId, recovered: Recovered) -> Cluster {
     let mut cluster = Cluster::new(0);
     let disk = Disk {
         files: files.clone(),
@@ -183,7 +185,7 @@ fn run_alone(files: &MemoryDisk, id: MemberId, recovered: Recovered) -> Cluster 
 fn assert_runs_with_etcds_members(fixture: &Fixture, disk: &MemoryDisk) {
     let (name, id) = (fixture.name, fixture.id("n1"));
     let (recovered, _) = open(disk).unwrap_or_else(|error| panic!("{name}: {error}"));
-    let cluster = run_alone(disk, id, recovered);
+    let cluster = run_without_peers(disk, id, recovered);
     let node = &cluster.nodes[&id.0];
     assert!(!node.is_leader(), "{name}: one voter of three leads alone");
     assert_eq!(node.conf_state(), fixture.conf_state(), "{name}");
@@ -202,12 +204,14 @@ fn a_member_runs_with_the_members_that_etcd_listed() {
 
 #[test]
 fn a_health_probe_in_the_wal_of_etcd_3_4_is_not_replayed_as_a_put() {
-    let (disk, own) = (PROMOTED_3_4.disk(), PROMOTED_3_4.id("n1"));
+    let (disk, local_id) = (PROMOTED_3_4.disk(), PROMOTED_3_4.id("n1"));
     let (recovered, _) = open(&disk).unwrap();
     let before = recovered.view().revision();
-    let cluster = run_alone(&disk, own, recovered);
-    assert!(cluster.status(own.0).applied > contents(&mut PROMOTED_3_4.disk()).consistent_index);
-    assert_eq!(cluster.status(own.0).revision, before);
+    let cluster = run_without_peers(&disk, local_id, recovered);
+    assert!(
+        cluster.status(local_id.0).applied > contents(&mut PROMOTED_3_4.disk()).consistent_index
+    );
+    assert_eq!(cluster.status(local_id.0).revision, before);
 }
 
 #[test]
@@ -248,11 +252,11 @@ fn errors_that_survived_an_upgrade_to_etcd_3_6_are_corrected() {
 #[test]
 fn neither_the_bucket_nor_conf_state_overrules_the_raft_log() {
     for fixture in [PROMOTED, SNAPSHOTTED] {
-        let (mut disk, own) = (fixture.disk(), fixture.id("n1"));
+        let (mut disk, local_id) = (fixture.disk(), fixture.id("n1"));
         rewrite(&mut disk, |contents| {
-            contents.members.retain(|member| member.id == own);
-            contents.members_removed = vec![own];
-            contents.conf_state = ConfState::simple(vec![own.0], Vec::new());
+            contents.members.retain(|member| member.id == local_id);
+            contents.members_removed = vec![local_id];
+            contents.conf_state = ConfState::simple(vec![local_id.0], Vec::new());
         });
         assert_runs_with_etcds_members(&fixture, &disk);
     }
@@ -270,7 +274,7 @@ fn the_snapshot_record_of_etcd_3_5_replaces_a_lost_snap_file() {
 }
 
 /// Adds what a killed etcd leaves behind and recovery would clean up.
-fn refusal(mut disk: MemoryDisk) -> String {
+fn open_error(mut disk: MemoryDisk) -> String {
     put_file(&mut disk, "member/wal/0.tmp", &[0; 64]);
     put_file(&mut disk, "member/snap/tmp123", b"part of a snapshot");
     let before = files(&mut disk);
@@ -280,41 +284,41 @@ fn refusal(mut disk: MemoryDisk) -> String {
 }
 
 #[test]
-fn a_membership_that_cannot_be_determined_is_refused_and_nothing_changes() {
-    let error = refusal(RESTORED_3_4.disk_without_snap());
+fn unknown_membership_is_rejected_without_modifying_files() {
+    let error = open_error(RESTORED_3_4.disk_without_snap());
     assert!(error.contains("cannot determine the membership"), "{error}");
     assert!(error.contains("remove this member and add it"), "{error}");
 }
 
 #[test]
-fn a_db_file_behind_the_wal_is_refused_and_nothing_changes() {
+fn db_file_behind_the_wal_is_rejected_without_modifying_files() {
     let mut disk = SNAPSHOTTED.disk();
     rewrite(&mut disk, |contents| contents.consistent_index = Index(0));
-    let error = refusal(disk);
+    let error = open_error(disk);
     assert!(error.contains("snap/db ends at index 0"), "{error}");
 }
 
 #[test]
-fn a_v2_write_that_would_be_replayed_is_refused_and_nothing_changes() {
+fn unapplied_v2_write_is_rejected_without_modifying_files() {
     let mut disk = PROMOTED.disk();
     rewrite(&mut disk, |contents| contents.consistent_index = Index(0));
-    let error = refusal(disk);
+    let error = open_error(disk);
     assert!(error.contains("cannot apply the Raft log entry"), "{error}");
 }
 
 #[test]
 fn force_new_cluster_removes_the_real_members_and_the_result_is_checkpointed() {
     for fixture in ALL {
-        let (mut disk, own) = (fixture.disk(), fixture.id("n1"));
+        let (mut disk, local_id) = (fixture.disk(), fixture.id("n1"));
         let (mut recovered, mut replica) = open(&disk).unwrap();
-        let forced = recovered.force_new_cluster(own, 1).unwrap();
+        let forced = recovered.force_new_cluster(local_id, 1).unwrap();
         let ids = fixture.members().into_iter().map(|member| member.id);
-        let others: Vec<_> = ids.filter(|id| *id != own).collect();
+        let others: Vec<_> = ids.filter(|id| *id != local_id).collect();
         assert_eq!(forced.removed, others, "{}", fixture.name);
         append(&mut replica, forced.writes);
 
-        let mut cluster = run_alone(&disk, own, open(&disk).unwrap().0);
-        assert_eq!(cluster.read(own.0, "key").as_deref(), Some("value"));
+        let mut cluster = run_without_peers(&disk, local_id, open(&disk).unwrap().0);
+        assert_eq!(cluster.read(local_id.0, "key").as_deref(), Some("value"));
         let stored = contents(&mut disk);
         let members = stored.members.iter().map(|member| member.id.0);
         assert_eq!(members.collect::<Vec<_>>(), stored.conf_state.voters);
@@ -327,7 +331,7 @@ fn recover_sees_the_members_that_etcd_listed() {
     for fixture in ALL {
         let lease = lease::Config::default();
         let survivor = Survivor::read(fixture.disk(), options(), lease, 1, |_, _| true).unwrap();
-        let members = &survivor.holding().members;
+        let members = &survivor.summary().members;
         assert_eq!(*members, fixture.members(), "{}", fixture.name);
     }
 }
@@ -365,11 +369,12 @@ fn a_snapshot_from_an_etcd_leader_is_reconciled_and_survives_a_restart() {
         let (from, to) = (fixture.id("n1"), fixture.id("n2"));
         let mut disk = MemoryDisk::default();
         let lease = lease::Config::default();
-        let mut cluster = run_alone(&disk, to, Recovered::joining(lease));
-        let mut arrival = Arrival::begin(disk.clone(), Index(index), 1).unwrap();
+        let mut cluster = run_without_peers(&disk, to, Recovered::joining(lease));
+        let mut writer = SnapshotFileWriter::begin(disk.clone(), Index(index), 1).unwrap();
         let file = source.open(DATABASE).unwrap().read().unwrap();
-        arrival.write(&file).unwrap();
-        let image = replica::read_arrived(&mut disk, arrival.finish().unwrap(), lease).unwrap();
+        writer.write(&file).unwrap();
+        let received =
+            replica::load_received_snapshot(&mut disk, writer.finish().unwrap(), lease).unwrap();
         let message = raftpb::Message {
             from: from.0,
             to: to.0,
@@ -381,11 +386,11 @@ fn a_snapshot_from_an_etcd_leader_is_reconciled_and_survives_a_restart() {
         let input = Input::SnapshotReceived {
             from,
             message,
-            image,
+            image: received,
         };
         cluster.handle(to.0, input);
         cluster.flush(to.0);
-        assert_eq!(cluster.discarded, 0, "{}", fixture.name);
+        assert_eq!(cluster.discarded_snapshots, 0, "{}", fixture.name);
         assert_eq!(cluster.nodes[&to.0].conf_state(), conf_state);
         let members = cluster.status(to.0).members;
 
@@ -394,9 +399,9 @@ fn a_snapshot_from_an_etcd_leader_is_reconciled_and_survives_a_restart() {
         put_file(&mut disk, SEGMENT, &gunzip(RESTORED_3_4.wal));
         let mut log = wal::recover(disk.clone(), options()).unwrap().wal;
         let written = &cluster.disks[&to.0];
-        assert_eq!(written.record.as_ref().unwrap().term, Term(term));
+        assert_eq!(written.snapshot_record.as_ref().unwrap().term, Term(term));
         let write = Write {
-            snapshot: written.record.clone(),
+            snapshot: written.snapshot_record.clone(),
             hard_state: Some(HardState {
                 term: 9,
                 ..written.hard_state
@@ -405,13 +410,13 @@ fn a_snapshot_from_an_etcd_leader_is_reconciled_and_survives_a_restart() {
         };
         log.append(&write).unwrap();
         log.sync().unwrap();
-        let restarted = run_alone(&disk, to, open(&disk).unwrap().0);
+        let restarted = run_without_peers(&disk, to, open(&disk).unwrap().0);
         assert_eq!(restarted.status(to.0).members, members);
     }
 }
 
 /// A log of conf changes that follow the bootstrap of member 1.
-fn log_of(changes: &[ConfChange], commit: u64) -> LogContents {
+fn log_with_changes(changes: &[ConfChange], commit: u64) -> LogContents {
     let first = quorate_core::member::bootstrap_change(&member(1));
     let entries = (1..).zip([&first].into_iter().chain(changes));
     let entries = entries.map(|(index, change)| Entry::conf_change(1, index, change));
@@ -451,14 +456,14 @@ fn recover(members: Vec<MemberRecord>, index: u64, log: LogContents) -> Result<R
         ..Contents::default()
     };
     let file = MemoryDisk::default().create(DATABASE, 0).unwrap();
-    let (file, _) = checkpoint::write_image(file, &contents, std::iter::empty()).unwrap();
+    let (file, _) = checkpoint::write_database(file, &contents, std::iter::empty()).unwrap();
     Recovered::from_disk(file.content().ok(), log, lease::Config::default())
         .map_err(|error| error.to_string())
 }
 
 #[test]
 fn a_second_learner_is_a_member_only_if_etcd_accepted_it() {
-    let log = || log_of(&[add_learner(2), add_learner(3)], 3);
+    let log = || log_with_changes(&[add_learner(2), add_learner(3)], 3);
     for bucket in [
         vec![member(1), learner(2)],
         vec![member(1), learner(2), learner(3)],
@@ -471,48 +476,48 @@ fn a_second_learner_is_a_member_only_if_etcd_accepted_it() {
 fn a_promotion_that_etcd_rejected_after_a_member_update_stays_rejected() {
     let kind = ConfChangeType::ConfChangeUpdateNode;
     let update = ConfChange::new(0, kind, 2, member(2).to_json().into());
-    let log = log_of(&[add_learner(2), update, promote(2)], 4);
+    let log = log_with_changes(&[add_learner(2), update, promote(2)], 4);
     let recovered = recover(vec![member(1), member(2)], 4, log).unwrap();
     assert_eq!(recovered.members(), [member(1), learner(2)]);
 }
 
 #[test]
 fn conf_changes_between_the_commit_index_and_the_consistent_index_apply_once_committed() {
-    let log = log_of(&[add_learner(2)], 1);
+    let log = log_with_changes(&[add_learner(2)], 1);
     let recovered = recover(vec![member(1), learner(2)], 2, log).unwrap();
     assert_eq!(recovered.members(), [member(1)]);
-    let cluster = run_alone(&MemoryDisk::default(), MemberId(1), recovered);
+    let cluster = run_without_peers(&MemoryDisk::default(), MemberId(1), recovered);
     let conf_state = cluster.nodes[&1].conf_state();
     assert_eq!(conf_state, ConfState::simple(vec![1], vec![2]));
 }
 
 #[test]
 fn a_wal_that_ends_before_other_voters_joined_does_not_make_a_sole_voter() {
-    let error = recover(vec![member(1), member(2)], 9, log_of(&[], 1)).unwrap_err();
+    let error = recover(vec![member(1), member(2)], 9, log_with_changes(&[], 1)).unwrap_err();
     assert!(error.contains("cannot determine the membership"), "{error}");
 }
 
 #[test]
 fn a_sole_voter_whose_db_file_is_ahead_of_its_wal_applies_new_writes() {
-    let mut recovered = recover(vec![member(1)], 50, log_of(&[], 1)).unwrap();
+    let mut recovered = recover(vec![member(1)], 50, log_with_changes(&[], 1)).unwrap();
     let writes = recovered.close_log_gap(MemberId(1), 1);
     assert_eq!(writes[0].snapshot.as_ref().unwrap().index, Index(50));
-    let mut cluster = run_alone(&MemoryDisk::default(), MemberId(1), recovered);
+    let mut cluster = run_without_peers(&MemoryDisk::default(), MemberId(1), recovered);
     let ticket = cluster.put(1, "key", "new");
-    cluster.answer(ticket).unwrap();
+    cluster.response(ticket).unwrap();
     assert_eq!(cluster.read(1, "key").as_deref(), Some("new"));
 }
 
 #[test]
-fn in_a_cluster_of_version_3_4_a_member_publishes_itself_with_a_v2_request() {
-    let (disk, own) = (PROMOTED_3_4.disk(), PROMOTED_3_4.id("n1"));
+fn member_publishes_with_a_v2_request_in_a_3_4_cluster() {
+    let (disk, local_id) = (PROMOTED_3_4.disk(), PROMOTED_3_4.id("n1"));
     let (mut recovered, _) = open(&disk).unwrap();
-    recovered.force_new_cluster(own, 1).unwrap();
-    let cluster = run_alone(&disk, own, recovered);
-    let status = cluster.status(own.0);
+    recovered.force_new_cluster(local_id, 1).unwrap();
+    let cluster = run_without_peers(&disk, local_id, recovered);
+    let status = cluster.status(local_id.0);
     assert!(status.is_published);
-    assert_eq!(status.members[0].name, format!("m{}", own.0));
-    for entry in cluster.disks[&own.0].entries.values() {
+    assert_eq!(status.members[0].name, format!("m{}", local_id.0));
+    for entry in cluster.disks[&local_id.0].entries.values() {
         let request = quorate_core::apply::entry::read(entry.payload()).unwrap();
         assert!(request.is_none_or(|request| request.cluster_member_attr_set.is_none()));
     }

@@ -17,7 +17,7 @@ impl Cluster {
     }
 
     /// Entries must come for disks to be seen.
-    fn run_busy(&mut self, what: &str, mut done: impl FnMut(&mut Self) -> bool) {
+    fn run_with_writes_until(&mut self, condition: &str, mut done: impl FnMut(&mut Self) -> bool) {
         for _ in 0..10_000 {
             if done(self) {
                 return;
@@ -28,10 +28,10 @@ impl Cluster {
             }
             self.step();
         }
-        panic!("never came: {what}");
+        panic!("never came: {condition}");
     }
 
-    fn steps(&mut self) -> Vec<Step> {
+    fn take_steps(&mut self) -> Vec<Step> {
         let nodes = self.nodes.values_mut();
         nodes
             .flat_map(|node| node.take_decisions().collect::<Vec<_>>())
@@ -42,11 +42,11 @@ impl Cluster {
 }
 
 #[test]
-fn a_learner_becomes_a_voter_without_an_operator() {
+fn learner_is_promoted_automatically() {
     let mut cluster = Cluster::new(3);
     cluster.connect_all();
     let leader = cluster.leader();
-    cluster.change(leader, add(4, true)).unwrap();
+    cluster.change_members(leader, add(4, true)).unwrap();
     cluster.join(4);
     let wait = cluster.now.after(Duration::from_secs(20));
     cluster.run_until("nothing happens by itself", |cluster| cluster.now >= wait);
@@ -56,15 +56,15 @@ fn a_learner_becomes_a_voter_without_an_operator() {
         ..Policies::default()
     });
     cluster.run_until("the learner votes", |cluster| !cluster.status(4).is_learner);
-    assert_eq!(cluster.steps(), [Step::Promote(MemberId(4))]);
+    assert_eq!(cluster.take_steps(), [Step::Promote(MemberId(4))]);
 }
 
 #[test]
-fn a_learner_takes_the_place_of_a_lost_member_by_etcds_rules() {
+fn standby_learner_replaces_a_failed_member() {
     let mut cluster = Cluster::new(3);
     cluster.connect_all();
     let leader = cluster.leader();
-    cluster.change(leader, add(4, true)).unwrap();
+    cluster.change_members(leader, add(4, true)).unwrap();
     cluster.join(4);
     cluster.connect_all();
     cluster.set_policies(Policies {
@@ -82,28 +82,28 @@ fn a_learner_takes_the_place_of_a_lost_member_by_etcds_rules() {
         members.iter().all(|member| member.id != lost)
     });
     assert_eq!(
-        cluster.steps(),
+        cluster.take_steps(),
         [Step::Promote(MemberId(4)), Step::Remove(MemberId(lost))]
     );
     assert_eq!(
-        cluster.change(leader, MembersChange::Promote(MemberId(4))),
+        cluster.change_members(leader, MembersChange::Promote(MemberId(4))),
         Err(RequestError::MemberNotLearner)
     );
 }
 
 #[test]
-fn leadership_leaves_a_disk_that_stalls() {
+fn leader_with_a_stalled_disk_transfers_leadership() {
     let mut cluster = Cluster::new(3);
     cluster.set_policies(Policies {
         leave_slow_disk_after: TICK * 5,
         ..Policies::default()
     });
     let leader = cluster.leader();
-    cluster.stalled.push(leader);
-    cluster.run_busy("another one leads", |cluster| {
+    cluster.stalled_disks.push(leader);
+    cluster.run_with_writes_until("another one leads", |cluster| {
         let others = cluster.nodes.iter();
         let mut others = others.filter(|(id, _)| **id != leader);
         others.any(|(_, node)| node.is_leader())
     });
-    assert!(matches!(cluster.steps()[..], [Step::HandOver(_)]));
+    assert!(matches!(cluster.take_steps()[..], [Step::HandOver(_)]));
 }

@@ -11,18 +11,22 @@ use super::members::add;
 impl Cluster {
     /// Asks for something that the log is not needed for, of a member whose disk lets it wait; how it is answered once the
     /// disk has reported its writes.
-    fn ask_one_that_lags(&mut self, id: u64, request: Request) -> Result<Response, RequestError> {
+    fn query_lagging_member(
+        &mut self,
+        id: u64,
+        request: Request,
+    ) -> Result<Response, RequestError> {
         let ticket = self.request(id, |_| request);
         for _ in 0..20 {
             self.step();
         }
         assert!(
-            !self.answers.contains_key(&ticket),
+            !self.responses.contains_key(&ticket),
             "from what it has: {:?}",
-            self.answers[&ticket]
+            self.responses[&ticket]
         );
-        self.report_writes();
-        self.answer(ticket)
+        self.resume_disks();
+        self.response(ticket)
     }
 }
 
@@ -35,8 +39,8 @@ fn time_to_live(id: i64) -> Request {
     Request::LeaseTimeToLive { id, keys: false }
 }
 
-fn listed(answer: Result<Response, RequestError>) -> Vec<i64> {
-    match answer {
+fn lease_ids(response: Result<Response, RequestError>) -> Vec<i64> {
+    match response {
         Ok(Response::LeaseLeases(pb::LeaseLeasesResponse { leases, .. })) => {
             leases.iter().map(|lease| lease.id).collect()
         }
@@ -45,72 +49,75 @@ fn listed(answer: Result<Response, RequestError>) -> Vec<i64> {
 }
 
 #[test]
-fn a_lease_just_granted_through_a_follower_is_known_to_a_leader_with_a_slow_disk() {
+fn leader_with_a_slow_disk_sees_a_lease_granted_via_a_follower() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.leader();
-    cluster.stalled = vec![leader];
+    cluster.stalled_disks = vec![leader];
     let grant = cluster.grant(other_than(leader), 77, 60);
-    cluster.answer(grant).unwrap();
-    let Ok(Response::LeaseTimeToLive(left)) = cluster.ask_one_that_lags(leader, time_to_live(77))
+    cluster.response(grant).unwrap();
+    let Ok(Response::LeaseTimeToLive(info)) =
+        cluster.query_lagging_member(leader, time_to_live(77))
     else {
         panic!("a remaining time")
     };
-    assert_eq!((left.id, left.ttl, left.granted_ttl), (77, 60, 60));
+    assert_eq!((info.id, info.ttl, info.granted_ttl), (77, 60, 60));
     let unknown = cluster.request(leader, |_| time_to_live(78));
-    let unknown = cluster.answer(unknown);
-    assert!(matches!(unknown, Ok(Response::LeaseTimeToLive(left)) if left.ttl == -1));
+    let unknown = cluster.response(unknown);
+    assert!(matches!(unknown, Ok(Response::LeaseTimeToLive(info)) if info.ttl == -1));
 }
 
 #[test]
-fn a_learner_just_added_through_a_follower_is_known_to_a_leader_with_a_slow_disk() {
+fn leader_with_a_slow_disk_sees_a_learner_added_via_a_follower() {
     let mut cluster = Cluster::new(3);
     cluster.connect_all();
     let leader = cluster.leader();
-    cluster.stalled = vec![leader];
-    cluster.change(other_than(leader), add(4, true)).unwrap();
+    cluster.stalled_disks = vec![leader];
+    cluster
+        .change_members(other_than(leader), add(4, true))
+        .unwrap();
     let promote = Request::ChangeMembers(MembersChange::Promote(MemberId(4)));
-    let refused = cluster.ask_one_that_lags(leader, promote);
-    assert_eq!(refused, Err(RequestError::LearnerNotReady));
+    let result = cluster.query_lagging_member(leader, promote);
+    assert_eq!(result, Err(RequestError::LearnerNotReady));
 }
 
 #[test]
-fn a_member_that_lags_lists_the_leases_that_were_granted_through_others() {
+fn lagging_member_lists_leases_granted_via_other_members() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.leader();
     let lagging = other_than(leader);
-    cluster.stalled = vec![lagging];
+    cluster.stalled_disks = vec![lagging];
     let grant = cluster.grant(leader, 77, 60);
-    cluster.answer(grant).unwrap();
-    let answer = cluster.ask_one_that_lags(lagging, Request::LeaseLeases);
-    assert_eq!(listed(answer), [77]);
+    cluster.response(grant).unwrap();
+    let response = cluster.query_lagging_member(lagging, Request::LeaseLeases);
+    assert_eq!(lease_ids(response), [77]);
 }
 
 #[test]
-fn without_a_leader_a_member_lists_the_leases_that_it_knows_of() {
+fn leaderless_member_lists_leases_from_local_state() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.leader();
     let grant = cluster.grant(leader, 77, 60);
-    cluster.answer(grant).unwrap();
-    let left = other_than(leader);
+    cluster.response(grant).unwrap();
+    let remaining = other_than(leader);
     cluster.run_until("it is known there", |cluster| {
-        cluster.status(left).applied == cluster.status(leader).applied
+        cluster.status(remaining).applied == cluster.status(leader).applied
     });
-    cluster.nodes.retain(|id, _| *id == left);
+    cluster.nodes.retain(|id, _| *id == remaining);
     // One is asked while the lost leader is still believed in, one afterwards.
-    let early = cluster.request(left, |_| Request::LeaseLeases);
-    assert_eq!(listed(cluster.answer(early)), [77]);
-    assert_eq!(cluster.status(left).leader, None);
-    let late = cluster.request(left, |_| Request::LeaseLeases);
-    assert_eq!(listed(cluster.answer(late)), [77]);
+    let early = cluster.request(remaining, |_| Request::LeaseLeases);
+    assert_eq!(lease_ids(cluster.response(early)), [77]);
+    assert_eq!(cluster.status(remaining).leader, None);
+    let late = cluster.request(remaining, |_| Request::LeaseLeases);
+    assert_eq!(lease_ids(cluster.response(late)), [77]);
 }
 
 #[test]
-fn a_leader_that_was_deposed_unawares_tells_no_remaining_times() {
+fn stale_leader_does_not_serve_lease_ttls() {
     let mut cluster = Cluster::new(3);
     let old = cluster.leader();
     let grant = cluster.grant(old, 77, 60);
-    cluster.answer(grant).unwrap();
-    let stood_still = cluster.nodes.remove(&old).unwrap();
+    cluster.response(grant).unwrap();
+    let paused = cluster.nodes.remove(&old).unwrap();
     cluster.run_until("another leader", |cluster| {
         cluster.nodes.values().any(Node::is_leader)
     });
@@ -118,40 +125,40 @@ fn a_leader_that_was_deposed_unawares_tells_no_remaining_times() {
     let revoke = cluster.propose(next, |request| {
         request.lease_revoke = Some(pb::LeaseRevokeRequest { id: 77 });
     });
-    cluster.answer(revoke).unwrap();
-    cluster.nodes.insert(old, stood_still);
+    cluster.response(revoke).unwrap();
+    cluster.nodes.insert(old, paused);
     let late = cluster.request(old, |_| time_to_live(77));
     cluster.flush(old);
     assert!(cluster.nodes[&old].is_leader(), "it has not heard of it");
-    assert!(!cluster.answers.contains_key(&late));
+    assert!(!cluster.responses.contains_key(&late));
     // Its caller is to ask the next leader.
-    assert_eq!(cluster.answer(late), Err(RequestError::LeaderChanged));
+    assert_eq!(cluster.response(late), Err(RequestError::LeaderChanged));
 }
 
 #[test]
-fn a_removed_leader_answers_no_reads_although_a_single_voter_is_left() {
+fn removed_leader_serves_no_reads_when_one_voter_remains() {
     let mut cluster = Cluster::new(2);
     cluster.connect_all();
     let leader = cluster.leader();
-    let left = 3 - leader;
-    cluster.change(leader, add(3, true)).unwrap();
+    let remaining = 3 - leader;
+    cluster.change_members(leader, add(3, true)).unwrap();
     cluster.join(3);
     // The learner's disk is slow, so that it does not know yet who was removed.
-    cluster.stalled = vec![3];
-    cluster.remove_a_leader_without_successor(leader);
+    cluster.stalled_disks = vec![3];
+    cluster.remove_leader_without_transfer(leader);
     cluster.run_until("the last voter leads", |cluster| {
-        cluster.nodes[&left].is_leader()
+        cluster.nodes[&remaining].is_leader()
     });
-    cluster.cut_off = vec![left];
-    let put = cluster.put(left, "key", "new");
-    cluster.answer(put).unwrap();
+    cluster.partitioned = vec![remaining];
+    let put = cluster.put(remaining, "key", "new");
+    cluster.response(put).unwrap();
     assert_eq!(cluster.status(3).leader, Some(MemberId(leader)));
     let read = cluster.request(3, |_| Request::ReadIndex);
     (0..10).for_each(|_| cluster.step());
-    cluster.report_writes();
+    cluster.resume_disks();
     (0..10).for_each(|_| cluster.step());
-    assert!(!cluster.answers.contains_key(&read), "by whom?");
-    cluster.cut_off.clear();
-    assert_eq!(cluster.answer(read), Ok(Response::ReadReady));
+    assert!(!cluster.responses.contains_key(&read), "by whom?");
+    cluster.partitioned.clear();
+    assert_eq!(cluster.response(read), Ok(Response::ReadReady));
     assert_eq!(cluster.read(3, "key").as_deref(), Some("new"));
 }

@@ -18,12 +18,12 @@ impl Cluster {
         for number in 0..puts {
             let leader = self.leader();
             let ticket = self.put(leader, &format!("key{number}"), "value");
-            self.answer(ticket).unwrap();
+            self.response(ticket).unwrap();
         }
         let mut purged = Index(0);
         for id in self.nodes.keys().copied().collect::<Vec<_>>() {
             let ticket = self.request(id, |_| Request::Checkpoint);
-            match self.answer(ticket) {
+            match self.response(ticket) {
                 Ok(Response::Checkpointed(index)) => purged = purged.max(index),
                 other => panic!("no checkpoint: {other:?}"),
             }
@@ -33,7 +33,7 @@ impl Cluster {
     }
 
     /// A follower that the log cannot help any more; it is down.
-    fn with_lost_follower(size: u64) -> (Self, u64) {
+    fn with_follower_needing_snapshot(size: u64) -> (Self, u64) {
         let mut cluster = Self::new(size);
         cluster.log_bytes_in_memory_max = 1000;
         for id in 1..=size {
@@ -58,24 +58,24 @@ impl Cluster {
         self.run_until("it catches up", |cluster| {
             cluster.status(id).applied >= applied
         });
-        let (mine, theirs) = (self.nodes[&id].view(), self.nodes[&leader].view());
+        let (follower_view, leader_view) = (self.nodes[&id].view(), self.nodes[&leader].view());
         assert_eq!(
-            mine.hash_kv(Revision(0)).unwrap().hash,
-            theirs.hash_kv(Revision(0)).unwrap().hash
+            follower_view.hash_kv(Revision(0)).unwrap().hash,
+            leader_view.hash_kv(Revision(0)).unwrap().hash
         );
     }
 }
 
 #[test]
-fn a_follower_that_was_away_past_the_purge_gets_the_checkpoint() {
-    let (mut cluster, follower) = Cluster::with_lost_follower(3);
+fn follower_behind_the_purged_wal_receives_a_snapshot() {
+    let (mut cluster, follower) = Cluster::with_follower_needing_snapshot(3);
     cluster.restart(follower);
     cluster.catch_up(follower);
     assert_eq!(cluster.snapshots.len(), 1, "{:?}", cluster.snapshots);
     assert_eq!(cluster.snapshots[0].0, follower);
-    assert_eq!(cluster.discarded, 0);
+    assert_eq!(cluster.discarded_snapshots, 0);
     let ticket = cluster.put(follower, "after", "all");
-    cluster.answer(ticket).unwrap();
+    cluster.response(ticket).unwrap();
     assert_eq!(cluster.read(follower, "after").as_deref(), Some("all"));
     cluster.restart(follower);
     cluster.catch_up(follower);
@@ -83,15 +83,15 @@ fn a_follower_that_was_away_past_the_purge_gets_the_checkpoint() {
 }
 
 #[test]
-fn a_snapshot_is_never_of_a_later_term_than_who_sends_it() {
+fn snapshot_term_never_exceeds_the_senders_term() {
     // `Cluster::send_snapshot` looks at each of them.
-    let (mut cluster, follower) = Cluster::with_lost_follower(3);
+    let (mut cluster, follower) = Cluster::with_follower_needing_snapshot(3);
     for round in 1..=3 {
         let leader = cluster.leader();
         let next = MemberId(6 - leader - follower);
-        let hand_over = cluster.request(leader, |_| Request::TransferLeader(Some(next)));
+        let transfer = cluster.request(leader, |_| Request::TransferLeader(Some(next)));
         assert_eq!(
-            cluster.answer(hand_over),
+            cluster.response(transfer),
             Ok(Response::LeaderTransferred(next))
         );
         cluster.purge(30);
@@ -103,15 +103,15 @@ fn a_snapshot_is_never_of_a_later_term_than_who_sends_it() {
 }
 
 #[test]
-fn leases_are_guarded_as_soon_as_a_snapshot_has_brought_them() {
-    let (mut cluster, follower) = Cluster::with_lost_follower(3);
+fn lease_permissions_apply_right_after_snapshot_install() {
+    let (mut cluster, follower) = Cluster::with_follower_needing_snapshot(3);
     let leader = cluster.leader();
     let grant = cluster.grant(leader, 77, 600);
-    cluster.answer(grant).unwrap();
-    super::put_leased(&mut cluster, leader);
+    cluster.response(grant).unwrap();
+    super::put_leased_key(&mut cluster, leader);
     let mut apply = |fill: &dyn Fn(&mut pb::InternalRaftRequest)| {
         let ticket = cluster.propose(leader, |request| fill(request));
-        cluster.answer(ticket).unwrap();
+        cluster.response(ticket).unwrap();
     };
     for name in ["root", "alice"] {
         let add = pb::AuthUserAddRequest {
@@ -132,13 +132,17 @@ fn leases_are_guarded_as_soon_as_a_snapshot_has_brought_them() {
     cluster.run_until("the snapshot", |cluster| !cluster.snapshots.is_empty());
     cluster.catch_up(follower);
     let mut may_renew = |user: &str| {
-        let who = Identity {
+        let identity = Identity {
             user: user.into(),
             revision: u64::MAX,
         };
         let (id, writes) = (Some(LeaseId(77)), true);
-        let ticket = cluster.request(follower, |_| Request::PermitLease { who, id, writes });
-        cluster.answer(ticket).map(drop)
+        let ticket = cluster.request(follower, |_| Request::PermitLease {
+            who: identity,
+            id,
+            writes,
+        });
+        cluster.response(ticket).map(drop)
     };
     assert_eq!(may_renew("alice"), Err(RequestError::PermissionDenied));
     assert_eq!(may_renew("root"), Ok(()));
@@ -146,9 +150,9 @@ fn leases_are_guarded_as_soon_as_a_snapshot_has_brought_them() {
 
 #[test]
 fn an_installed_snapshot_is_not_acknowledged_before_it_is_durable() {
-    let (mut cluster, follower) = Cluster::with_lost_follower(3);
+    let (mut cluster, follower) = Cluster::with_follower_needing_snapshot(3);
     let leader = cluster.leader();
-    cluster.stalled = vec![follower];
+    cluster.stalled_disks = vec![follower];
     cluster.restart(follower);
     cluster
         .nodes
@@ -161,22 +165,24 @@ fn an_installed_snapshot_is_not_acknowledged_before_it_is_durable() {
         cluster.step();
     }
     assert!(
-        !cluster.answers.contains_key(&ticket),
+        !cluster.responses.contains_key(&ticket),
         "the follower has said nothing of its disk"
     );
-    cluster.report_writes();
-    assert!(cluster.run_until_answered(ticket));
+    cluster.resume_disks();
+    assert!(cluster.run_until_response(ticket));
 }
 
 impl Cluster {
-    fn run_until_answered(&mut self, ticket: u64) -> bool {
-        self.run_until("an answer", |cluster| cluster.answers.contains_key(&ticket));
+    fn run_until_response(&mut self, ticket: u64) -> bool {
+        self.run_until("an answer", |cluster| {
+            cluster.responses.contains_key(&ticket)
+        });
         true
     }
 }
 
 #[test]
-fn a_compaction_that_waits_is_answered_when_a_snapshot_comes() {
+fn pending_physical_compaction_completes_on_snapshot_install() {
     let mut cluster = Cluster::new(3);
     cluster.log_bytes_in_memory_max = 1_000;
     for id in 1..=3 {
@@ -190,27 +196,27 @@ fn a_compaction_that_waits_is_answered_when_a_snapshot_comes() {
     let follower = leader % 3 + 1;
     for value in ["old", "new"] {
         let put = cluster.put(follower, "key", value);
-        cluster.answer(put).unwrap();
+        cluster.response(put).unwrap();
     }
     // Somebody reads there, so that the rows cannot go yet.
     let view = cluster.nodes[&follower].view();
     let reader = view.pin();
     let compaction = cluster.compact(follower, view.revision().0, true);
     (0..100).for_each(|_| cluster.step());
-    assert!(!cluster.answers.contains_key(&compaction));
+    assert!(!cluster.responses.contains_key(&compaction));
     // It stands still while the others go on.
-    let stood_still = cluster.nodes.remove(&follower).unwrap();
+    let paused = cluster.nodes.remove(&follower).unwrap();
     cluster.purge(30);
-    cluster.nodes.insert(follower, stood_still);
+    cluster.nodes.insert(follower, paused);
     cluster.run_until("the snapshot", |cluster| !cluster.snapshots.is_empty());
-    cluster.answer(compaction).unwrap();
+    cluster.response(compaction).unwrap();
     drop(reader);
     cluster.catch_up(follower);
 }
 
 #[test]
-fn a_crash_between_installing_and_the_log_is_recovered() {
-    let (mut cluster, follower) = Cluster::with_lost_follower(3);
+fn crash_between_snapshot_install_and_wal_record_is_recovered() {
+    let (mut cluster, follower) = Cluster::with_follower_needing_snapshot(3);
     let before = cluster.disks[&follower].clone();
     cluster.restart(follower);
     cluster.catch_up(follower);
@@ -219,7 +225,7 @@ fn a_crash_between_installing_and_the_log_is_recovered() {
     let mut disk = before;
     disk.files = cluster.disks[&follower].files.clone();
     assert!(
-        disk.record
+        disk.snapshot_record
             .as_ref()
             .is_none_or(|record| record.index.0 < index)
     );
@@ -234,8 +240,8 @@ fn a_crash_between_installing_and_the_log_is_recovered() {
 }
 
 #[test]
-fn a_snapshot_that_does_not_arrive_is_sent_again() {
-    let (mut cluster, follower) = Cluster::with_lost_follower(3);
+fn lost_snapshot_is_sent_again() {
+    let (mut cluster, follower) = Cluster::with_follower_needing_snapshot(3);
     // It answers, so that the leader learns what it lacks; the image is lost on its way.
     cluster.lost_snapshots = 2;
     cluster.restart(follower);
@@ -245,7 +251,7 @@ fn a_snapshot_that_does_not_arrive_is_sent_again() {
 }
 
 #[test]
-fn a_new_member_gets_an_image_that_names_it() {
+fn new_member_receives_a_snapshot_that_includes_it() {
     let mut cluster = Cluster::new(1);
     cluster.log_bytes_in_memory_max = 1000;
     cluster.restart(1);
@@ -254,7 +260,9 @@ fn a_new_member_gets_an_image_that_names_it() {
     let mut learner = member(2);
     learner.name.clear();
     learner.is_learner = true;
-    cluster.change(1, MembersChange::Add(learner)).unwrap();
+    cluster
+        .change_members(1, MembersChange::Add(learner))
+        .unwrap();
     cluster.disks.entry(2).or_default();
     cluster.start(2, Recovered::joining(lease::Config::default()));
     cluster.catch_up(2);
@@ -264,7 +272,7 @@ fn a_new_member_gets_an_image_that_names_it() {
         "the checkpoint before it was added does not know it"
     );
     assert!(cluster.status(2).is_learner);
-    while cluster.change(1, MembersChange::Promote(MemberId(2)))
+    while cluster.change_members(1, MembersChange::Promote(MemberId(2)))
         == Err(RequestError::LearnerNotReady)
     {
         cluster.step();
@@ -272,9 +280,9 @@ fn a_new_member_gets_an_image_that_names_it() {
 }
 
 #[test]
-fn watches_go_on_over_a_snapshot_without_a_gap() {
-    let (mut cluster, follower) = Cluster::with_lost_follower(3);
-    cluster.cut_off = vec![follower];
+fn watches_continue_across_a_snapshot_without_gaps() {
+    let (mut cluster, follower) = Cluster::with_follower_needing_snapshot(3);
+    cluster.partitioned = vec![follower];
     cluster.restart(follower);
     let mut hub = Hub::new(HubConfig {
         response_bytes_max: 1 << 20,
@@ -282,18 +290,18 @@ fn watches_go_on_over_a_snapshot_without_a_gap() {
         seed: 1,
     });
     let view = cluster.nodes[&follower].view();
-    let shown = view.revision().0;
+    let start = view.revision().0;
     let stream = hub.open(cluster.now);
     let create = pb::WatchCreateRequest {
         key: b"key".to_vec().into(),
         range_end: b"kez".to_vec().into(),
-        start_revision: shown + 1,
+        start_revision: start + 1,
         ..Default::default()
     };
     let request_union = Some(pb::watch_request::RequestUnion::CreateRequest(create));
     let request = pb::WatchRequest { request_union };
     hub.handle(cluster.now, stream, request, &view);
-    cluster.cut_off.clear();
+    cluster.partitioned.clear();
     cluster.catch_up(follower);
     let view = cluster.nodes[&follower].view();
     hub.advance(cluster.now, &view);
@@ -307,12 +315,12 @@ fn watches_go_on_over_a_snapshot_without_a_gap() {
                 .map(|event| event.kv.as_ref().unwrap().mod_revision),
         );
     }
-    let expected: Vec<_> = (shown + 1..=shown + 30).collect();
+    let expected: Vec<_> = (start + 1..=start + 30).collect();
     assert_eq!(revisions, expected);
 }
 
 #[test]
-fn a_snapshot_brings_the_alarms_that_there_are_and_ends_all_others() {
+fn snapshot_replaces_the_active_alarms() {
     use pb::alarm_request::AlarmAction::{Activate, Deactivate};
     let set = |cluster: &mut Cluster, action: pb::alarm_request::AlarmAction, member_id| {
         let leader = cluster.leader();
@@ -322,7 +330,7 @@ fn a_snapshot_brings_the_alarms_that_there_are_and_ends_all_others() {
             alarm: pb::AlarmType::Nospace as i32,
         };
         let ticket = cluster.propose(leader, |request| request.alarm = Some(alarm));
-        cluster.answer(ticket).unwrap();
+        cluster.response(ticket).unwrap();
     };
     let mut cluster = Cluster::new(3);
     set(&mut cluster, Activate, 7);
@@ -352,42 +360,42 @@ fn a_snapshot_brings_the_alarms_that_there_are_and_ends_all_others() {
     let members: Vec<_> = alarms.iter().map(|alarm| alarm.member_id).collect();
     assert_eq!(members, [8]);
     let ticket = cluster.put(follower, "key", "value");
-    assert_eq!(cluster.answer(ticket), Err(RequestError::NoSpace));
+    assert_eq!(cluster.response(ticket), Err(RequestError::NoSpace));
 }
 
 #[test]
-fn who_campaigns_right_after_a_restart_needs_nothing_that_was_purged() {
+fn campaign_right_after_restart_needs_no_purged_entries() {
     let mut cluster = Cluster::new(3);
     cluster.purge(30);
     let leader = cluster.leader();
-    let heir = if leader == 1 { 2 } else { 1 };
-    let put = cluster.put(heir, "after", "the purge");
-    cluster.answer(put).unwrap();
+    let candidate = if leader == 1 { 2 } else { 1 };
+    let put = cluster.put(candidate, "after", "the purge");
+    cluster.response(put).unwrap();
     // The next image is in place, and what the log says of it has not survived.
-    let mut disk = cluster.disks[&heir].clone();
-    let checkpoint = cluster.request(heir, |_| Request::Checkpoint);
-    let Ok(Response::Checkpointed(index)) = cluster.answer(checkpoint) else {
+    let mut disk = cluster.disks[&candidate].clone();
+    let checkpoint = cluster.request(candidate, |_| Request::Checkpoint);
+    let Ok(Response::Checkpointed(index)) = cluster.response(checkpoint) else {
         panic!("no checkpoint")
     };
-    disk.files = cluster.disks[&heir].files.clone();
+    disk.files = cluster.disks[&candidate].files.clone();
     assert!(
-        disk.record
+        disk.snapshot_record
             .as_ref()
             .is_some_and(|record| record.index < index)
     );
-    cluster.disks.insert(heir, disk);
-    cluster.restart(heir);
-    assert_eq!(cluster.status(heir).applied, index);
+    cluster.disks.insert(candidate, disk);
+    cluster.restart(candidate);
+    assert_eq!(cluster.status(candidate).applied, index);
     let message = raftpb::Message {
         r#type: raftpb::MessageType::MsgTimeoutNow.into(),
         from: leader,
-        to: heir,
+        to: candidate,
         term: cluster.nodes[&leader].term().0,
         ..raftpb::Message::default()
     };
     let from = MemberId(leader);
-    cluster.handle(heir, Input::Receive { from, message });
-    cluster.run_until("it leads", |cluster| cluster.nodes[&heir].is_leader());
-    let put = cluster.put(heir, "after", "all");
-    cluster.answer(put).unwrap();
+    cluster.handle(candidate, Input::Receive { from, message });
+    cluster.run_until("it leads", |cluster| cluster.nodes[&candidate].is_leader());
+    let put = cluster.put(candidate, "after", "all");
+    cluster.response(put).unwrap();
 }

@@ -13,7 +13,7 @@ use super::cluster::{Cluster, Disk};
 use super::memory_disk::MemoryDisk;
 
 /// The log of a real etcd 3.5.1: twenty puts of `k<n>` and a deletion, after its own name and version.
-const LOG_3_5: &[u8] = include_bytes!("../data/wal/etcd-3.5.1.wal.gz");
+const WAL_3_5: &[u8] = include_bytes!("../data/wal/etcd-3.5.1.wal.gz");
 
 /// A field of bytes, as protocol buffers write it.
 fn field(number: u8, content: &[u8]) -> Vec<u8> {
@@ -23,7 +23,7 @@ fn field(number: u8, content: &[u8]) -> Vec<u8> {
 }
 
 /// `etcdserverpb.Request` of the v2 API.
-fn v2(method: &str, path: &str) -> Vec<u8> {
+fn v2_request(method: &str, path: &str) -> Vec<u8> {
     let id = vec![1 << 3, 77];
     let (method, path) = (method.as_bytes(), path.as_bytes());
     [id, field(2, method), field(3, path), field(4, b"bar")].concat()
@@ -33,36 +33,36 @@ fn v2(method: &str, path: &str) -> Vec<u8> {
 fn restarted_with(data: Vec<u8>) -> (Cluster, u64) {
     let mut cluster = Cluster::new(1);
     let ticket = cluster.put(1, "key", "value");
-    cluster.answer(ticket).unwrap();
+    cluster.response(ticket).unwrap();
     let disk = cluster.disks.get_mut(&1).unwrap();
-    let after = disk.entries.last_key_value().expect("entries").0 + 1;
-    let last = disk.entries[&(after - 1)].clone();
+    let index = disk.entries.last_key_value().expect("entries").0 + 1;
+    let last = disk.entries[&(index - 1)].clone();
     let term = disk.hard_state.term;
-    let entry = Entry::normal(term, after, Bytes::from(data));
-    disk.entries.insert(after, entry);
+    let entry = Entry::normal(term, index, Bytes::from(data));
+    disk.entries.insert(index, entry);
     let copied = Entry {
-        index: after + 1,
+        index: index + 1,
         ..last
     };
-    disk.entries.insert(after + 1, copied);
-    disk.hard_state.commit = after + 1;
+    disk.entries.insert(index + 1, copied);
+    disk.hard_state.commit = index + 1;
     cluster.restart(1);
-    (cluster, after)
+    (cluster, index)
 }
 
 #[test]
-fn an_entry_of_the_v2_api_is_refused_and_nothing_after_it_is_applied() {
+fn v2_write_stops_the_member_before_later_entries_are_applied() {
     // As etcd 2 wrote it, and as etcd 3 did.
-    let put = v2("PUT", "/1/foo");
+    let put = v2_request("PUT", "/1/foo");
     let wrapped = [vec![1 << 3, 77], field(2, &put)].concat();
-    for (data, said) in [
+    for (data, expected) in [
         (put, "the entry is not a valid request"),
         (
-            v2("DELETE", "/0/members/1/attributes"),
+            v2_request("DELETE", "/0/members/1/attributes"),
             "the entry is not a valid request",
         ),
         (
-            v2("PUT", "/0/members/1/version"),
+            v2_request("PUT", "/0/members/1/version"),
             "the entry is not a valid request",
         ),
         (wrapped, "request 4d has an unknown type"),
@@ -76,7 +76,7 @@ fn an_entry_of_the_v2_api_is_refused_and_nothing_after_it_is_applied() {
         let reason = &cluster.stopped[&1];
         for part in [
             format!("cannot apply the Raft log entry at index {index}"),
-            said.to_owned(),
+            expected.to_owned(),
             "wait until it writes a snapshot".to_owned(),
         ] {
             assert!(reason.contains(&part), "{reason}");
@@ -90,7 +90,7 @@ fn an_entry_of_the_v2_api_is_refused_and_nothing_after_it_is_applied() {
 #[test]
 fn names_and_versions_that_etcd_before_3_6_wrote_are_skipped() {
     for path in ["/0/members/8e9e05c52164694d/attributes", "/0/version"] {
-        let (mut cluster, _) = restarted_with(v2("PUT", path));
+        let (mut cluster, _) = restarted_with(v2_request("PUT", path));
         cluster.run_until("it leads and has published itself", |cluster| {
             cluster.nodes[&1].status().is_published
         });
@@ -118,9 +118,9 @@ fn health_probes_and_v2_expirations_are_skipped() {
 }
 
 #[test]
-fn the_whole_log_of_an_etcd_3_5_is_replayed() {
+fn etcd_3_5_wal_is_replayed_completely() {
     let mut log = Vec::new();
-    flate2::read::GzDecoder::new(LOG_3_5)
+    flate2::read::GzDecoder::new(WAL_3_5)
         .read_to_end(&mut log)
         .unwrap();
     let mut files = MemoryDisk::default();

@@ -8,8 +8,8 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 
 use crate::failure::Failure;
-use crate::globals::{Context, Patience};
-use crate::output::Answer;
+use crate::globals::{CallTimeout, Context};
+use crate::output::Output;
 
 /// `alarm`.
 #[derive(Debug, Args)]
@@ -40,17 +40,17 @@ impl Alarm {
             AlarmCommand::Disarm { args } => ("disarm", args, true),
         };
         if !args.is_empty() {
-            let words = format!("alarm {name} command accepts no arguments");
-            return Err(Failure::arguments(words));
+            let message = format!("alarm {name} command accepts no arguments");
+            return Err(Failure::arguments(message));
         }
-        let session = context.open(Patience::Short).await?;
-        let answer = if disarms {
+        let session = context.open(CallTimeout::FromFlag).await?;
+        let result = if disarms {
             disarm(&session.client).await
         } else {
             list(&session.client).await
         };
-        let response = answer.map_err(|error| Failure::call(&error))?;
-        session.printer.print(Answer::Alarms(&response))
+        let response = result.map_err(|error| Failure::rpc(&error))?;
+        session.printer.print(Output::Alarms(&response))
     }
 }
 

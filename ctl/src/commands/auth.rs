@@ -7,9 +7,9 @@ use quorate_net::client::{Client, ClientError};
 use quorate_proto::authpb::UserAddOptions;
 use quorate_proto::etcdserverpb as pb;
 
-use crate::failure::{Exit, Failure, describe};
-use crate::globals::{Context, Patience};
-use crate::output::{self, Answer};
+use crate::failure::{Exit, Failure, describe_error};
+use crate::globals::{CallTimeout, Context};
+use crate::output::{self, Output};
 
 /// The user and the role that auth cannot be without.
 const ROOT: &str = "root";
@@ -61,12 +61,12 @@ impl Auth {
             AuthCommand::Init { args, .. } => ("init", args),
         };
         if !args.is_empty() {
-            let words = format!("auth {name} command does not accept any arguments");
-            return Err(Failure::arguments(words));
+            let message = format!("auth {name} command does not accept any arguments");
+            return Err(Failure::arguments(message));
         }
-        let session = context.open(Patience::Short).await?;
+        let session = context.open(CallTimeout::FromFlag).await?;
         let client = &session.client;
-        let call = |error| Failure::call(&error);
+        let call = |error| Failure::rpc(&error);
         match self.command {
             AuthCommand::Enable { .. } => {
                 enable(client).await.map_err(call)?;
@@ -78,10 +78,10 @@ impl Auth {
                 output::write(b"Authentication Disabled\n")
             }
             AuthCommand::Status { .. } => {
-                let answer = client.auth_status(pb::AuthStatusRequest {}).await;
+                let result = client.auth_status(pb::AuthStatusRequest {}).await;
                 let response =
-                    answer.map_err(|error| Failure::new(Exit::General, describe(&error)))?;
-                session.printer.print(Answer::AuthStatus(&response))
+                    result.map_err(|error| Failure::new(Exit::General, describe_error(&error)))?;
+                session.printer.print(Output::AuthStatus(&response))
             }
             AuthCommand::Init { root_password, .. } => {
                 if is_enabled(client).await.map_err(call)? {

@@ -8,7 +8,7 @@ use quorate_etcd_cli::go::number::parse_int;
 use quorate_proto::etcdserverpb as pb;
 
 use crate::failure::{Exit, Failure};
-use crate::globals::{Context, Patience};
+use crate::globals::{CallTimeout, Context};
 
 /// Flags of `compaction`.
 #[derive(Debug, Args)]
@@ -28,13 +28,13 @@ impl Compaction {
         };
         let revision = parse_int(revision.as_bytes(), 10)
             .map_err(|error| Failure::new(Exit::General, error))?;
-        let session = context.open(Patience::Short).await?;
+        let session = context.open(CallTimeout::FromFlag).await?;
         let request = pb::CompactionRequest {
             revision,
             physical: self.physical,
         };
-        let answer = session.client.compact(request).await;
-        answer.map_err(|error| Failure::call(&error))?;
+        let result = session.client.compact(request).await;
+        result.map_err(|error| Failure::rpc(&error))?;
         crate::output::write(format!("compacted revision {revision}\n").as_bytes())
     }
 }

@@ -4,7 +4,7 @@ use std::ffi::OsString;
 
 use clap::Args;
 use clap_complete::Shell;
-use quorate_etcd_cli::cobra::mistakes;
+use quorate_etcd_cli::cobra::error_messages;
 
 use crate::cobra::NAME;
 use crate::failure::{Exit, Failure};
@@ -26,25 +26,25 @@ pub(crate) struct Completion {
 
 impl Completion {
     /// Prints the script.
-    pub(super) fn run(self, declared: clap::Command) -> Result<(), Failure> {
+    pub(super) fn run(self, definition: clap::Command) -> Result<(), Failure> {
         let [name] = &self.args[..] else {
-            let words = mistakes::not_one_argument(self.args.len());
-            return Err(Failure::new(Exit::General, words));
+            let message = error_messages::not_one_argument(self.args.len());
+            return Err(Failure::new(Exit::General, message));
         };
         let Some((_, shell)) = SHELLS.iter().find(|(known, _)| name == known) else {
             let command = format!("{NAME} completion");
-            let words = mistakes::bad_argument(&name.to_string_lossy(), &command);
-            return Err(Failure::new(Exit::General, words));
+            let message = error_messages::bad_argument(&name.to_string_lossy(), &command);
+            return Err(Failure::new(Exit::General, message));
         };
         let mut script = Vec::new();
-        let mut command = with_values(declared, *shell);
+        let mut command = with_value_hints(definition, *shell);
         clap_complete::generate(*shell, &mut command, NAME, &mut script);
         crate::output::write(&script)
     }
 }
 
 /// The commands with the values that some of their arguments take, which are checked elsewhere.
-fn with_values(command: clap::Command, shell: Shell) -> clap::Command {
+fn with_value_hints(command: clap::Command, shell: Shell) -> clap::Command {
     let is_completion = command.get_name() == "completion";
     let command = command.mut_args(|argument| match argument.get_id().as_str() {
         "write_out" => argument.value_parser(["fields", "json", "protobuf", "simple", "table"]),
@@ -54,5 +54,5 @@ fn with_values(command: clap::Command, shell: Shell) -> clap::Command {
         _ if shell == Shell::Bash && argument.is_positional() => argument.value_parser([""; 0]),
         _ => argument,
     });
-    command.mut_subcommands(|inner| with_values(inner, shell))
+    command.mut_subcommands(|inner| with_value_hints(inner, shell))
 }

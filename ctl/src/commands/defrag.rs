@@ -7,8 +7,8 @@ use clap::Args;
 use quorate_etcd_cli::go::duration;
 
 use super::endpoint;
-use crate::failure::{Exit, Failure, complain, describe};
-use crate::globals::{Context, Patience};
+use crate::failure::{Exit, Failure, describe_error, print_stderr};
+use crate::globals::{CallTimeout, Context};
 
 /// Flags of `defrag`.
 #[derive(Debug, Args)]
@@ -23,22 +23,22 @@ pub(crate) struct Defrag {
 impl Defrag {
     /// Asks and prints.
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
-        let session = context.open(Patience::Short).await?;
+        let session = context.open(CallTimeout::FromFlag).await?;
         let mut has_failed = false;
         for client in endpoint::clients(&session, self.cluster).await? {
             let name = endpoint::name(&client);
             let start = Instant::now();
-            let answer = client.defragment().await;
+            let result = client.defragment().await;
             let took = duration::format(start.elapsed());
-            match answer {
+            match result {
                 Ok(_) => {
-                    let words =
+                    let message =
                         format!("Finished defragmenting etcd member[{name}]. took {took}\n");
-                    crate::output::write(words.as_bytes())?;
+                    crate::output::write(message.as_bytes())?;
                 }
                 Err(error) => {
-                    let error = describe(&error);
-                    complain(format_args!(
+                    let error = describe_error(&error);
+                    print_stderr(format_args!(
                         "Failed to defragment etcd member[{name}]. took {took}. ({error})"
                     ));
                     has_failed = true;
@@ -46,7 +46,7 @@ impl Defrag {
             }
         }
         if has_failed {
-            return Err(Failure::said(Exit::General, String::new()));
+            return Err(Failure::raw(Exit::General, String::new()));
         }
         Ok(())
     }

@@ -8,13 +8,13 @@ use clap::Args;
 use quorate_etcd_cli::go::quote::quote;
 use quorate_proto::etcdserverpb as pb;
 
-use crate::failure::{Failure, complain};
-use crate::globals::{Context, Patience};
-use crate::output::Answer;
+use crate::failure::{Failure, print_stderr};
+use crate::globals::{CallTimeout, Context};
+use crate::output::Output;
 use crate::range::key_range;
 
 /// The time to think again about a range.
-const SECOND_THOUGHTS: Duration = Duration::from_secs(2);
+const RANGE_WARNING_DELAY: Duration = Duration::from_secs(2);
 
 /// Flags of `del`, here and in transactions.
 #[derive(Debug, Args)]
@@ -39,10 +39,10 @@ impl Del {
     /// Asks and prints.
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let request = self.request()?;
-        let session = context.open(Patience::Short).await?;
-        let answer = session.client.delete_range(request).await;
-        let response = answer.map_err(|error| Failure::call(&error))?;
-        session.printer.print(Answer::Delete(&response))
+        let session = context.open(CallTimeout::FromFlag).await?;
+        let result = session.client.delete_range(request).await;
+        let response = result.map_err(|error| Failure::rpc(&error))?;
+        session.printer.print(Output::Delete(&response))
     }
 
     /// The request that the arguments mean; a range without `--range` is warned about, and waits.
@@ -69,13 +69,13 @@ impl Del {
                 ));
             }
             if !self.range {
-                complain(format_args!(
+                print_stderr(format_args!(
                     "Warning: Keys between {} and {} will be deleted. Please interrupt the command within next 2 \
                      seconds to cancel. You can provide `--range` flag to avoid the delay.",
                     quote(&key),
                     quote(range_end)
                 ));
-                std::thread::sleep(SECOND_THOUGHTS);
+                std::thread::sleep(RANGE_WARNING_DELAY);
             }
         }
         let (key, range_end) = key_range(key, range_end, self.prefix, self.from_key);

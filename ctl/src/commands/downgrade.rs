@@ -6,10 +6,10 @@ use clap::{Args, Subcommand};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::downgrade_request::DowngradeAction;
 
-use super::text;
+use super::lossy_string;
 use crate::failure::Failure;
-use crate::globals::{Context, Patience};
-use crate::output::Answer;
+use crate::globals::{CallTimeout, Context};
+use crate::output::Output;
 
 /// `downgrade`.
 #[derive(Debug, Args)]
@@ -47,14 +47,14 @@ impl Downgrade {
             DowngradeCommand::Enable { args } => ("enable", DowngradeAction::Enable, target(args)?),
             DowngradeCommand::Cancel { .. } => ("cancel", DowngradeAction::Cancel, String::new()),
         };
-        let session = context.open(Patience::Short).await?;
+        let session = context.open(CallTimeout::FromFlag).await?;
         let request = pb::DowngradeRequest {
             action: action.into(),
             version,
         };
-        let answer = session.client.downgrade(request).await;
-        let response = &answer.map_err(|error| Failure::call(&error))?;
-        session.printer.print(Answer::Downgrade { verb, response })
+        let result = session.client.downgrade(request).await;
+        let response = &result.map_err(|error| Failure::rpc(&error))?;
+        session.printer.print(Output::Downgrade { verb, response })
     }
 }
 
@@ -62,7 +62,7 @@ fn target(args: &[OsString]) -> Result<String, Failure> {
     match args {
         [] => Err(Failure::arguments("TARGET_VERSION not provided")),
         [version] if version.is_empty() => Err(Failure::arguments("target version not provided")),
-        [version] => Ok(text(OsStr::new(version))),
+        [version] => Ok(lossy_string(OsStr::new(version))),
         _ => Err(Failure::arguments("too many arguments")),
     }
 }

@@ -10,10 +10,10 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::KeyValue;
 use tonic::Code;
 
-use super::tenure::{self, Ending, failure};
+use super::lease_session::{self, ShutdownSignal, general_failure};
 use crate::failure::Failure;
-use crate::globals::{Context, Patience, Session};
-use crate::output::Answer;
+use crate::globals::{CallTimeout, Context, Session};
+use crate::output::Output;
 
 /// Seconds without a renewal after which the office is free.
 const TTL: i64 = 60;
@@ -46,72 +46,79 @@ impl Elect {
 }
 
 async fn campaign(context: &Context, name: &OsStr, proposal: &OsStr) -> Result<(), Failure> {
-    let mut ending = Ending::new()?;
-    let session = context.open(Patience::Endless).await?;
-    let lease = tenure::begin(&session, TTL).await?;
-    let mut lost = std::pin::pin!(tenure::keep(&session, lease));
-    let (name, proposal) = (tenure::bytes(name), tenure::bytes(proposal));
+    let mut shutdown = ShutdownSignal::new()?;
+    let session = context.open(CallTimeout::Unlimited).await?;
+    let lease = lease_session::grant(&session, TTL).await?;
+    let mut lease_lost = std::pin::pin!(lease_session::keep_alive(&session, lease));
+    let (name, proposal) = (
+        lease_session::argument_bytes(name),
+        lease_session::argument_bytes(proposal),
+    );
     let elected = tokio::select! {
         elected = session.client.campaign(name, lease, proposal) => {
-            elected.map_err(|error| Failure::call(&error))?
+            elected.map_err(|error| Failure::rpc(&error))?
         }
-        () = ending.asked() => return Err(failure("context canceled")),
-        () = &mut lost => return Err(failure("elect: session expired")),
+        () = shutdown.recv() => return Err(general_failure("context canceled")),
+        () = &mut lease_lost => return Err(general_failure("elect: session expired")),
     };
     let leader = elected.leader.unwrap_or_default();
-    tenure::show(&session, leader.key.clone(), "elect: session expired").await?;
+    lease_session::print_key(&session, leader.key.clone(), "elect: session expired").await?;
     tokio::select! {
-        () = ending.asked() => {}
-        () = lost => return Err(failure("elect: session expired")),
+        () = shutdown.recv() => {}
+        () = lease_lost => return Err(general_failure("elect: session expired")),
     }
     let resigned = session.client.resign(leader).await;
-    resigned.map(drop).map_err(|error| Failure::call(&error))
+    resigned.map(drop).map_err(|error| Failure::rpc(&error))
 }
 
 async fn observe(context: &Context, name: &OsStr) -> Result<(), Failure> {
-    let mut ending = Ending::new()?;
-    let session = context.open(Patience::Endless).await?;
+    let mut shutdown = ShutdownSignal::new()?;
+    let session = context.open(CallTimeout::Unlimited).await?;
     tokio::select! {
-        () = ending.asked() => Ok(()),
-        failed = observe_forever(&session, name) => failed,
+        () = shutdown.recv() => Ok(()),
+        result = observe_forever(&session, name) => result,
     }
 }
 
 /// Goes on with another member when one is lost; what was shown is not shown again.
 async fn observe_forever(session: &Session, name: &OsStr) -> Result<(), Failure> {
-    let mut shown = KeyValue::default();
+    let mut last_printed = KeyValue::default();
     loop {
-        let failed = match session.client.observe(tenure::bytes(name)).await {
+        let last_error = match session
+            .client
+            .observe(lease_session::argument_bytes(name))
+            .await
+        {
             Ok(mut leaders) => loop {
                 match leaders.message().await {
                     Ok(Some(leader)) => {
                         let kv = leader.kv.unwrap_or_default();
-                        if kv.mod_revision > shown.mod_revision {
-                            shown = kv.clone();
-                            let answer = pb::RangeResponse {
+                        if kv.mod_revision > last_printed.mod_revision {
+                            last_printed = kv.clone();
+                            let response = pb::RangeResponse {
                                 header: leader.header,
                                 kvs: vec![kv],
                                 ..pb::RangeResponse::default()
                             };
-                            session.printer.print(Answer::Range(&answer))?;
+                            session.printer.print(Output::Range(&response))?;
                         }
                     }
-                    Ok(None) => return Err(failure("elect: observer lost")),
-                    Err(broken) => break broken.into(),
+                    Ok(None) => return Err(general_failure("elect: observer lost")),
+                    Err(stream_error) => break stream_error.into(),
                 }
             },
             Err(error) => error,
         };
-        if !is_lost(&failed) {
-            return Err(Failure::call(&failed));
+        if !is_connection_lost(&last_error) {
+            return Err(Failure::rpc(&last_error));
         }
         tokio::time::sleep(RETRY_PAUSE).await;
     }
 }
 
 /// Whether the member is gone. These services call every refusal Unknown; what comes from the connection has a cause.
-fn is_lost(failed: &ClientError) -> bool {
-    match failed {
+fn is_connection_lost(error: &ClientError) -> bool {
+    match error {
         ClientError::Status(status) => {
             status.code() == Code::Unavailable || status.source().is_some()
         }
@@ -126,11 +133,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_refuses_is_not_asked_again() {
+    fn only_connection_errors_are_retried() {
         let refused = Status::unknown("etcdserver: permission denied");
-        assert!(!is_lost(&refused.into()));
-        assert!(is_lost(&Status::unavailable("it ends").into()));
-        let broken = std::io::Error::from(std::io::ErrorKind::BrokenPipe);
-        assert!(is_lost(&Status::from_error(broken.into()).into()));
+        assert!(!is_connection_lost(&refused.into()));
+        assert!(is_connection_lost(&Status::unavailable("it ends").into()));
+        let stream_error = std::io::Error::from(std::io::ErrorKind::BrokenPipe);
+        assert!(is_connection_lost(
+            &Status::from_error(stream_error.into()).into()
+        ));
     }
 }

@@ -11,9 +11,9 @@ use tokio::task::JoinSet;
 use tonic::Code;
 
 use super::alarm;
-use crate::failure::{Exit, Failure, complain, describe};
-use crate::globals::{Context, Patience, Session, go_int};
-use crate::output::{Answer, HashKv, Health, Status};
+use crate::failure::{Exit, Failure, describe_error, print_stderr};
+use crate::globals::{CallTimeout, Context, Session, parse_int_flag};
+use crate::output::{HashKv, Health, Output, Status};
 
 /// `endpoint`.
 #[derive(Debug, Args)]
@@ -42,7 +42,7 @@ enum EndpointCommand {
         #[arg(hide = true)]
         args: Vec<OsString>,
         /// maximum revision to hash (default: latest revision)
-        #[arg(long, default_value = "0", value_parser = go_int)]
+        #[arg(long, default_value = "0", value_parser = parse_int_flag)]
         rev: i64,
     },
 }
@@ -50,7 +50,7 @@ enum EndpointCommand {
 impl Endpoint {
     /// Asks and prints.
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
-        let session = context.open(Patience::Short).await?;
+        let session = context.open(CallTimeout::FromFlag).await?;
         let clients = clients(&session, self.cluster).await?;
         match self.command {
             EndpointCommand::Health { .. } => health(&session, clients).await,
@@ -64,9 +64,10 @@ impl Endpoint {
 pub(super) async fn clients(session: &Session, cluster: bool) -> Result<Vec<Client>, Failure> {
     let endpoints: Vec<client::Endpoint> = if cluster {
         let members = session.client.member_list(true).await.map_err(|error| {
-            let error = describe(&error);
-            let words = format!("failed to fetch endpoints from etcd cluster member list: {error}");
-            Failure::new(Exit::General, words)
+            let error = describe_error(&error);
+            let message =
+                format!("failed to fetch endpoints from etcd cluster member list: {error}");
+            Failure::new(Exit::General, message)
         })?;
         let urls = members
             .members
@@ -82,7 +83,7 @@ pub(super) async fn clients(session: &Session, cluster: bool) -> Result<Vec<Clie
         .map(|endpoint| session.client.with_endpoint(endpoint));
     clients
         .collect::<Result<_, _>>()
-        .map_err(|error| Failure::call(&error))
+        .map_err(|error| Failure::rpc(&error))
 }
 
 pub(super) fn name(client: &Client) -> String {
@@ -91,12 +92,12 @@ pub(super) fn name(client: &Client) -> String {
 
 /// Asks all at once; the order of the output is that of the answers.
 async fn health(session: &Session, clients: Vec<Client>) -> Result<(), Failure> {
-    let mut asked = JoinSet::new();
+    let mut checks = JoinSet::new();
     for client in clients {
-        asked.spawn(async move { health_of(&client).await });
+        checks.spawn(async move { check_health(&client).await });
     }
-    let list = asked.join_all().await;
-    session.printer.print(Answer::Health(&list))?;
+    let list = checks.join_all().await;
+    session.printer.print(Output::Health(&list))?;
     if list.iter().any(|health| !health.error.is_empty()) {
         return Err(Failure::new(Exit::General, "unhealthy cluster"));
     }
@@ -104,17 +105,17 @@ async fn health(session: &Session, clients: Vec<Client>) -> Result<(), Failure> 
 }
 
 /// A linearizable read of any key goes through consensus; so does the refusal of one.
-async fn health_of(client: &Client) -> Health {
+async fn check_health(client: &Client) -> Health {
     let start = Instant::now();
     let request = pb::RangeRequest {
         key: "health".into(),
         ..pb::RangeRequest::default()
     };
-    let answer = client.range(request).await;
+    let result = client.range(request).await;
     let took = duration::format(start.elapsed());
-    let error = match answer {
-        Err(error) if error.code() != Code::PermissionDenied => describe(&error),
-        _ => alarms_of(client).await,
+    let error = match result {
+        Err(error) if error.code() != Code::PermissionDenied => describe_error(&error),
+        _ => describe_alarms(client).await,
     };
     Health {
         endpoint: name(client),
@@ -124,7 +125,7 @@ async fn health_of(client: &Client) -> Health {
 }
 
 /// Empty when there is no alarm.
-async fn alarms_of(client: &Client) -> String {
+async fn describe_alarms(client: &Client) -> String {
     let Ok(response) = alarm::list(client).await else {
         return "Unable to fetch the alarm list".to_string();
     };
@@ -147,14 +148,14 @@ async fn status(session: &Session, clients: Vec<Client>) -> Result<(), Failure> 
         match client.status().await {
             Ok(response) => list.push(Status { endpoint, response }),
             Err(error) => {
-                note_failure("status", &endpoint, &error);
+                report_failure("status", &endpoint, &error);
                 has_failed = true;
             }
         }
     }
-    session.printer.print(Answer::Status(&list))?;
+    session.printer.print(Output::Status(&list))?;
     if has_failed {
-        return Err(Failure::said(Exit::General, String::new()));
+        return Err(Failure::raw(Exit::General, String::new()));
     }
     Ok(())
 }
@@ -167,19 +168,19 @@ async fn hash_kv(session: &Session, clients: Vec<Client>, revision: i64) -> Resu
         match client.hash_kv(revision).await {
             Ok(response) => list.push(HashKv { endpoint, response }),
             Err(error) => {
-                let words = note_failure("hash", &endpoint, &error);
-                failure = Some(Failure::new(Exit::General, words));
+                let message = report_failure("hash", &endpoint, &error);
+                failure = Some(Failure::new(Exit::General, message));
             }
         }
     }
-    session.printer.print(Answer::HashKv(&list))?;
+    session.printer.print(Output::HashKv(&list))?;
     failure.map_or(Ok(()), Err)
 }
 
-fn note_failure(what: &str, endpoint: &str, error: &ClientError) -> String {
-    let error = describe(error);
-    complain(format_args!(
-        "Failed to get the {what} of endpoint {endpoint} ({error})"
+fn report_failure(subject: &str, endpoint: &str, error: &ClientError) -> String {
+    let error = describe_error(error);
+    print_stderr(format_args!(
+        "Failed to get the {subject} of endpoint {endpoint} ({error})"
     ));
     error
 }

@@ -9,8 +9,8 @@ use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 
 use super::is_serializable;
 use crate::failure::{Exit, Failure};
-use crate::globals::{Context, Patience, go_int};
-use crate::output::{Answer, Format};
+use crate::globals::{CallTimeout, Context, parse_int_flag};
+use crate::output::{Format, Output};
 use crate::range::key_range;
 
 /// Flags of `get`, here and in transactions.
@@ -28,7 +28,7 @@ pub(crate) struct Get {
     #[arg(long, default_value = "")]
     sort_by: String,
     /// Maximum number of results
-    #[arg(long, default_value = "0", value_parser = go_int)]
+    #[arg(long, default_value = "0", value_parser = parse_int_flag)]
     limit: i64,
     /// Get keys with matching prefix
     #[arg(long)]
@@ -37,7 +37,7 @@ pub(crate) struct Get {
     #[arg(long)]
     from_key: bool,
     /// Specify the kv revision
-    #[arg(long, default_value = "0", value_parser = go_int)]
+    #[arg(long, default_value = "0", value_parser = parse_int_flag)]
     rev: i64,
     /// Get only the keys
     #[arg(long)]
@@ -49,16 +49,16 @@ pub(crate) struct Get {
     #[arg(long)]
     print_value_only: bool,
     /// Minimum create revision
-    #[arg(long, default_value = "0", value_parser = go_int)]
+    #[arg(long, default_value = "0", value_parser = parse_int_flag)]
     min_create_rev: i64,
     /// Maximum create revision
-    #[arg(long, default_value = "0", value_parser = go_int)]
+    #[arg(long, default_value = "0", value_parser = parse_int_flag)]
     max_create_rev: i64,
     /// Minimum modification revision
-    #[arg(long, default_value = "0", value_parser = go_int)]
+    #[arg(long, default_value = "0", value_parser = parse_int_flag)]
     min_mod_rev: i64,
     /// Maximum modification revision
-    #[arg(long, default_value = "0", value_parser = go_int)]
+    #[arg(long, default_value = "0", value_parser = parse_int_flag)]
     max_mod_rev: i64,
     /// Use the RangeStream RPC
     #[arg(long)]
@@ -71,25 +71,25 @@ impl Get {
         let (count_only, values_only) = (self.count_only, self.print_value_only);
         let stream = self.stream;
         let request = self.request()?;
-        let mut session = context.open(Patience::Short).await?;
-        let answer = if stream {
+        let mut session = context.open(CallTimeout::FromFlag).await?;
+        let result = if stream {
             session.client.range_stream(request).await
         } else {
             session.client.range(request).await
         };
-        let response = answer.map_err(|error| Failure::call(&error))?;
+        let response = result.map_err(|error| Failure::rpc(&error))?;
 
         // Only now: etcdctl, too, asks first.
         if count_only && session.printer.format != Format::Fields {
-            let words = "--count-only is only for `--write-out=fields`";
-            return Err(Failure::arguments(words));
+            let message = "--count-only is only for `--write-out=fields`";
+            return Err(Failure::arguments(message));
         }
         if values_only && session.printer.format != Format::Simple {
-            let words = "print-value-only is only for `--write-out=simple`";
-            return Err(Failure::arguments(words));
+            let message = "print-value-only is only for `--write-out=simple`";
+            return Err(Failure::arguments(message));
         }
         session.printer.values_only = values_only;
-        session.printer.print(Answer::Range(&response))
+        session.printer.print(Output::Range(&response))
     }
 
     /// The request that the arguments mean.
@@ -173,8 +173,8 @@ fn sort(order: &str, target: &str) -> Result<(SortOrder, SortTarget), Failure> {
 
 fn check_bounds(kind: &str, min: i64, max: i64) -> Result<(), Failure> {
     if max > 0 && min > max {
-        let words = format!("getMin{kind}Rev(={min}) > getMax{kind}Rev(={max})");
-        return Err(Failure::new(Exit::Feature, words));
+        let message = format!("getMin{kind}Rev(={min}) > getMax{kind}Rev(={max})");
+        return Err(Failure::new(Exit::Feature, message));
     }
     Ok(())
 }

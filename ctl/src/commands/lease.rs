@@ -11,9 +11,9 @@ use quorate_proto::etcdserverpb as pb;
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::{Code, Streaming};
 
-use crate::failure::{Exit, Failure, describe};
-use crate::globals::{Context, Patience, Session};
-use crate::output::{Answer, Format};
+use crate::failure::{Exit, Failure, describe_error};
+use crate::globals::{CallTimeout, Context, Session};
+use crate::output::{Format, Output};
 
 /// Between two tries to reach a server.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
@@ -73,10 +73,10 @@ impl Lease {
     }
 }
 
-fn one<'a>(args: &'a [OsString], otherwise: &str) -> Result<&'a [u8], Failure> {
+fn single_argument<'a>(args: &'a [OsString], usage_error: &str) -> Result<&'a [u8], Failure> {
     match args {
         [arg] => Ok(arg.as_bytes()),
-        _ => Err(Failure::arguments(otherwise)),
+        _ => Err(Failure::arguments(usage_error)),
     }
 }
 
@@ -87,81 +87,88 @@ fn lease_id(text: &[u8]) -> Result<i64, Failure> {
 }
 
 /// Some lease commands call every error one of the connection.
-fn connection(error: ClientError) -> Failure {
-    Failure::new(Exit::Connection, describe(&error))
+fn connection_failure(error: ClientError) -> Failure {
+    Failure::new(Exit::Connection, describe_error(&error))
 }
 
 async fn grant(context: &Context, args: &[OsString]) -> Result<(), Failure> {
-    let ttl = one(args, "lease grant command needs TTL argument")?;
+    let ttl = single_argument(args, "lease grant command needs TTL argument")?;
     let ttl =
         parse_int(ttl, 10).map_err(|error| Failure::arguments(format!("bad TTL ({error})")))?;
-    let session = context.open(Patience::Short).await?;
+    let session = context.open(CallTimeout::FromFlag).await?;
     let request = pb::LeaseGrantRequest { ttl, id: 0 };
-    let answer = session.client.lease_grant(request).await;
-    let response = answer.map_err(|error| {
-        let error = describe(&error);
+    let result = session.client.lease_grant(request).await;
+    let response = result.map_err(|error| {
+        let error = describe_error(&error);
         Failure::new(Exit::General, format!("failed to grant lease ({error})"))
     })?;
-    session.printer.print(Answer::Grant(&response))
+    session.printer.print(Output::Grant(&response))
 }
 
 async fn revoke(context: &Context, args: &[OsString]) -> Result<(), Failure> {
-    let id = lease_id(one(args, "lease revoke command needs 1 argument")?)?;
-    let session = context.open(Patience::Short).await?;
-    let answer = session
+    let id = lease_id(single_argument(
+        args,
+        "lease revoke command needs 1 argument",
+    )?)?;
+    let session = context.open(CallTimeout::FromFlag).await?;
+    let result = session
         .client
         .lease_revoke(pb::LeaseRevokeRequest { id })
         .await;
-    let response = answer.map_err(|error| {
-        let error = describe(&error);
+    let response = result.map_err(|error| {
+        let error = describe_error(&error);
         Failure::new(Exit::General, format!("failed to revoke lease ({error})"))
     })?;
-    session.printer.print(Answer::Revoke(id, &response))
+    session.printer.print(Output::Revoke(id, &response))
 }
 
 async fn time_to_live(context: &Context, args: &[OsString], keys: bool) -> Result<(), Failure> {
-    let id = one(args, "lease timetolive command needs lease ID as argument")?;
-    let session = context.open(Patience::Endless).await?;
+    let id = single_argument(args, "lease timetolive command needs lease ID as argument")?;
+    let session = context.open(CallTimeout::Unlimited).await?;
     let id = lease_id(id)?;
     let request = pb::LeaseTimeToLiveRequest { id, keys };
-    let answer = session.client.lease_time_to_live(request).await;
-    let response = answer.map_err(connection)?;
-    session.printer.print(Answer::TimeToLive(&response, keys))
+    let result = session.client.lease_time_to_live(request).await;
+    let response = result.map_err(connection_failure)?;
+    session.printer.print(Output::TimeToLive(&response, keys))
 }
 
 async fn list(context: &Context) -> Result<(), Failure> {
-    let session = context.open(Patience::Endless).await?;
-    let response = session.client.lease_leases().await.map_err(connection)?;
-    session.printer.print(Answer::Leases(&response))
+    let session = context.open(CallTimeout::Unlimited).await?;
+    let response = session
+        .client
+        .lease_leases()
+        .await
+        .map_err(connection_failure)?;
+    session.printer.print(Output::Leases(&response))
 }
 
 async fn keep_alive(context: &Context, args: &[OsString], once: bool) -> Result<(), Failure> {
-    let id = lease_id(one(
+    let id = lease_id(single_argument(
         args,
         "lease keep-alive command needs lease ID as argument",
     )?)?;
-    let session = context.open(Patience::Endless).await?;
+    let session = context.open(CallTimeout::Unlimited).await?;
     if once {
         return keep_alive_once(&session, id).await;
     }
-    keep(&session, id, |response| {
-        session.printer.print(Answer::KeepAlive(response))
+    renew_until_expired(&session, id, |response| {
+        session.printer.print(Output::KeepAlive(response))
     })
     .await?;
     if session.printer.format == Format::Simple {
-        let words = format!("lease {id:016x} expired or revoked.\n");
-        crate::output::write(words.as_bytes())?;
+        let message = format!("lease {id:016x} expired or revoked.\n");
+        crate::output::write(message.as_bytes())?;
     }
     Ok(())
 }
 
 /// A keep-alive stream and the way into it.
-struct Stream {
+struct KeepAliveStream {
     requests: tokio::sync::mpsc::Sender<pb::LeaseKeepAliveRequest>,
     responses: Streaming<pb::LeaseKeepAliveResponse>,
 }
 
-impl Stream {
+impl KeepAliveStream {
     /// Opens one with its first request sent.
     async fn open(client: &Client, id: i64) -> Result<Self, ClientError> {
         let (requests, receiver) = tokio::sync::mpsc::channel(1);
@@ -174,7 +181,7 @@ impl Stream {
         })
     }
 
-    async fn answer(&mut self) -> Result<pb::LeaseKeepAliveResponse, ClientError> {
+    async fn next_response(&mut self) -> Result<pb::LeaseKeepAliveResponse, ClientError> {
         match self.responses.message().await {
             Ok(Some(response)) => Ok(response),
             Ok(None) => {
@@ -188,35 +195,37 @@ impl Stream {
 /// Repeats until a server has an answer, good or bad.
 async fn keep_alive_once(session: &Session, id: i64) -> Result<(), Failure> {
     loop {
-        let answer = match Stream::open(&session.client, id).await {
-            Ok(mut stream) => stream.answer().await,
+        let result = match KeepAliveStream::open(&session.client, id).await {
+            Ok(mut stream) => stream.next_response().await,
             Err(error) => Err(error),
         };
-        match answer {
+        match result {
             Ok(response) if response.ttl <= 0 => {
-                let words = "etcdserver: requested lease not found";
-                return Err(Failure::new(Exit::Connection, words));
+                let message = "etcdserver: requested lease not found";
+                return Err(Failure::new(Exit::Connection, message));
             }
-            Ok(response) => return session.printer.print(Answer::KeepAlive(&response)),
+            Ok(response) => return session.printer.print(Output::KeepAlive(&response)),
             Err(error) if matches!(error.code(), Code::Unavailable | Code::Internal) => {
                 sleep(RETRY_PAUSE).await;
             }
-            Err(error) => return Err(connection(error)),
+            Err(error) => return Err(connection_failure(error)),
         }
     }
 }
 
 /// Renews at every third of the time to live until the lease is gone, or must be gone since no server could be reached
 /// for as long as it lives.
-pub(super) async fn keep(
+pub(super) async fn renew_until_expired(
     session: &Session,
     id: i64,
     on_renewal: impl Fn(&pb::LeaseKeepAliveResponse) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let mut deadline = Instant::now() + session.dial_timeout + Duration::from_secs(1);
     loop {
-        if let Ok(Ok(mut stream)) = timeout_at(deadline, Stream::open(&session.client, id)).await {
-            while let Ok(Ok(response)) = timeout_at(deadline, stream.answer()).await {
+        if let Ok(Ok(mut stream)) =
+            timeout_at(deadline, KeepAliveStream::open(&session.client, id)).await
+        {
+            while let Ok(Ok(response)) = timeout_at(deadline, stream.next_response()).await {
                 let Ok(ttl_secs @ 1..) = u64::try_from(response.ttl) else {
                     return Ok(());
                 };

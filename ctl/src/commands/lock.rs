@@ -4,10 +4,10 @@ use std::ffi::OsString;
 
 use clap::Args;
 
-use super::tenure::{self, Ending, failure};
-use super::watch::trouble;
+use super::lease_session::{self, ShutdownSignal, general_failure};
+use super::watch::describe_exit;
 use crate::failure::Failure;
-use crate::globals::{Context, Patience, go_int};
+use crate::globals::{CallTimeout, Context, parse_int_flag};
 
 /// `lock`.
 #[derive(Debug, Args)]
@@ -15,7 +15,7 @@ pub(crate) struct Lock {
     /// <lockname> [exec-command arg1 arg2 ...]
     args: Vec<OsString>,
     /// timeout for session
-    #[arg(long, default_value = "10", value_parser = go_int)]
+    #[arg(long, default_value = "10", value_parser = parse_int_flag)]
     ttl: i64,
 }
 
@@ -23,23 +23,23 @@ impl Lock {
     /// Waits for the lock, and gives it back in the end.
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let Some((name, program)) = self.args.split_first() else {
-            let words = "lock takes a lock name argument and an optional command to execute";
-            return Err(Failure::arguments(words));
+            let message = "lock takes a lock name argument and an optional command to execute";
+            return Err(Failure::arguments(message));
         };
-        let mut ending = Ending::new()?;
-        let session = context.open(Patience::Endless).await?;
-        let lease = tenure::begin(&session, self.ttl).await?;
-        let mut lost = std::pin::pin!(tenure::keep(&session, lease));
+        let mut shutdown = ShutdownSignal::new()?;
+        let session = context.open(CallTimeout::Unlimited).await?;
+        let lease = lease_session::grant(&session, self.ttl).await?;
+        let mut lease_lost = std::pin::pin!(lease_session::keep_alive(&session, lease));
         let lock = tokio::select! {
-            lock = session.client.lock(tenure::bytes(name), lease) => {
-                lock.map_err(|error| Failure::call(&error))?
+            lock = session.client.lock(lease_session::argument_bytes(name), lease) => {
+                lock.map_err(|error| Failure::rpc(&error))?
             }
-            () = ending.asked() => return Err(failure("context canceled")),
-            () = &mut lost => return Err(failure("session expired")),
+            () = shutdown.recv() => return Err(general_failure("context canceled")),
+            () = &mut lease_lost => return Err(general_failure("session expired")),
         };
         let unlock = async || {
             let unlocked = session.client.unlock(lock.key.clone()).await;
-            unlocked.map(drop).map_err(|error| Failure::call(&error))
+            unlocked.map(drop).map_err(|error| Failure::rpc(&error))
         };
         if let Some((program, arguments)) = program.split_first() {
             let revision = lock.header.map_or(0, |header| header.revision);
@@ -50,23 +50,25 @@ impl Lock {
                 .env("ETCD_LOCK_REV", revision.to_string());
             let mut running = std::pin::pin!(command.status());
             // The program goes on where the lock is lost: it may look at the key.
-            let ended = tokio::select! {
-                ended = &mut running => ended,
-                () = &mut lost => running.await,
+            let exit_status = tokio::select! {
+                exit_status = &mut running => exit_status,
+                () = &mut lease_lost => running.await,
             };
             let unlocked = unlock().await;
-            return match trouble(program, &ended) {
-                Some(words) => {
-                    let code = ended.ok().map_or(1, |status| status.code().unwrap_or(255));
-                    Err(Failure::of_program(code, &words))
+            return match describe_exit(program, &exit_status) {
+                Some(message) => {
+                    let code = exit_status
+                        .ok()
+                        .map_or(1, |status| status.code().unwrap_or(255));
+                    Err(Failure::from_child_exit(code, &message))
                 }
                 None => unlocked,
             };
         }
-        tenure::show(&session, lock.key.clone(), "lock lost on init").await?;
+        lease_session::print_key(&session, lock.key.clone(), "lock lost on init").await?;
         tokio::select! {
-            () = ending.asked() => unlock().await,
-            () = lost => Err(failure("session expired")),
+            () = shutdown.recv() => unlock().await,
+            () = lease_lost => Err(general_failure("session expired")),
         }
     }
 }

@@ -18,7 +18,7 @@ use quorate_proto::mvccpb::event::EventType;
 use tokio::time::Instant;
 
 use crate::failure::{Exit, Failure};
-use crate::globals::{Context, Destination, Patience, go_int};
+use crate::globals::{CallTimeout, Context, Destination, parse_int_flag};
 use crate::range::prefix_range;
 
 /// Keys in a page of the first copy.
@@ -36,7 +36,7 @@ pub(crate) struct MakeMirror {
     #[arg(long, default_value = "")]
     prefix: OsString,
     /// Specify the kv revision to start to mirror
-    #[arg(long, default_value = "0", value_parser = go_int)]
+    #[arg(long, default_value = "0", value_parser = parse_int_flag)]
     rev: i64,
     /// Maximum number of operations permitted in a transaction during syncing updates.
     #[arg(long, default_value_t = 128)]
@@ -72,8 +72,8 @@ impl MakeMirror {
     /// Copies until something fails.
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let [destination] = &self.args[..] else {
-            let words = "make-mirror takes one destination argument";
-            return Err(Failure::arguments(words));
+            let message = "make-mirror takes one destination argument";
+            return Err(Failure::arguments(message));
         };
         if self.no_dest_prefix && !self.dest_prefix.is_empty() {
             return Err(Failure::arguments(
@@ -88,9 +88,9 @@ impl MakeMirror {
             password: self.dest_password,
         };
         let destination = context.open_destination(destination).await?;
-        let source = context.open(Patience::Endless).await?;
+        let source = context.open(CallTimeout::Unlimited).await?;
         let prefix = self.prefix.into_vec();
-        let new_prefix = if self.no_dest_prefix {
+        let dest_prefix = if self.no_dest_prefix {
             Vec::new()
         } else if self.dest_prefix.is_empty() {
             prefix.clone()
@@ -101,10 +101,10 @@ impl MakeMirror {
             source: source.client,
             destination,
             prefix,
-            new_prefix,
-            operations_max: self.max_txn_ops.max(1),
-            carried: 0,
-            report: Instant::now() + REPORT_INTERVAL,
+            dest_prefix,
+            max_txn_ops: self.max_txn_ops.max(1),
+            mirrored_count: 0,
+            next_report: Instant::now() + REPORT_INTERVAL,
         };
         let revision = if self.rev > 1 {
             self.rev - 1
@@ -121,13 +121,13 @@ struct Mirror {
     destination: Client,
     prefix: Vec<u8>,
     /// What the keys begin with at the destination instead.
-    new_prefix: Vec<u8>,
+    dest_prefix: Vec<u8>,
     /// In one transaction.
-    operations_max: usize,
+    max_txn_ops: usize,
     /// Puts and deletions that were carried over.
-    carried: u64,
+    mirrored_count: u64,
     /// When that number is told next.
-    report: Instant,
+    next_report: Instant,
 }
 
 impl Mirror {
@@ -144,13 +144,13 @@ impl Mirror {
                 ..pb::RangeRequest::default()
             };
             let page = self.source.range(page).await;
-            let page = page.map_err(|error| Failure::call(&error))?;
+            let page = page.map_err(|error| Failure::rpc(&error))?;
             if revision == 0 {
                 revision = page.header.map_or(0, |header| header.revision);
             }
             let last = page.kvs.last().map(|kv| kv.key.to_vec());
             for kv in page.kvs {
-                self.carry(vec![put(self.renamed(&kv.key), kv.value)])
+                self.apply(vec![put(self.destination_key(&kv.key), kv.value)])
                     .await?;
             }
             match last {
@@ -164,7 +164,7 @@ impl Mirror {
     async fn follow(&mut self, revision: i64) -> Result<(), Failure> {
         let (key, range_end) = prefix_range(self.prefix.clone());
         let source = self.source.with_endpoints(self.source.endpoints().to_vec());
-        let source = source.map_err(|error| Failure::call(&error))?;
+        let source = source.map_err(|error| Failure::rpc(&error))?;
         let mut watches = source.watches();
         watches
             .add(pb::WatchCreateRequest {
@@ -177,13 +177,13 @@ impl Mirror {
         loop {
             let response = tokio::select! {
                 response = watches.next() => response,
-                () = tokio::time::sleep_until(self.report) => {
-                    self.report = Instant::now() + REPORT_INTERVAL;
-                    crate::output::write(format!("{}\n", self.carried).as_bytes())?;
+                () = tokio::time::sleep_until(self.next_report) => {
+                    self.next_report = Instant::now() + REPORT_INTERVAL;
+                    crate::output::write(format!("{}\n", self.mirrored_count).as_bytes())?;
                     continue;
                 }
             };
-            let (_, response) = response.map_err(|error| Failure::call(&error))?;
+            let (_, response) = response.map_err(|error| Failure::rpc(&error))?;
             if response.compact_revision != 0 {
                 return Err(Failure::new(Exit::General, COMPACTED));
             }
@@ -191,42 +191,42 @@ impl Mirror {
                 return Err(Failure::new(Exit::General, response.cancel_reason));
             }
             let mut operations = Vec::new();
-            let mut step = 0;
+            let mut batch_revision = 0;
             for event in response.events {
                 let is_put = event.r#type() == EventType::Put;
                 let kv = event.kv.unwrap_or_default();
-                if kv.mod_revision != step || operations.len() == self.operations_max {
-                    self.carry(std::mem::take(&mut operations)).await?;
+                if kv.mod_revision != batch_revision || operations.len() == self.max_txn_ops {
+                    self.apply(std::mem::take(&mut operations)).await?;
                 }
-                step = kv.mod_revision;
-                let key = self.renamed(&kv.key);
+                batch_revision = kv.mod_revision;
+                let key = self.destination_key(&kv.key);
                 operations.push(if is_put {
                     put(key, kv.value)
                 } else {
                     delete(key)
                 });
             }
-            self.carry(operations).await?;
+            self.apply(operations).await?;
         }
     }
 
-    fn renamed(&self, key: &[u8]) -> Bytes {
-        [&self.new_prefix, &key[self.prefix.len()..]]
+    fn destination_key(&self, key: &[u8]) -> Bytes {
+        [&self.dest_prefix, &key[self.prefix.len()..]]
             .concat()
             .into()
     }
 
-    async fn carry(&mut self, operations: Vec<pb::RequestOp>) -> Result<(), Failure> {
+    async fn apply(&mut self, operations: Vec<pb::RequestOp>) -> Result<(), Failure> {
         if operations.is_empty() {
             return Ok(());
         }
-        self.carried += operations.len() as u64;
+        self.mirrored_count += operations.len() as u64;
         let txn = pb::TxnRequest {
             success: operations,
             ..pb::TxnRequest::default()
         };
-        let carried = self.destination.txn(txn).await;
-        carried.map(drop).map_err(|error| Failure::call(&error))
+        let result = self.destination.txn(txn).await;
+        result.map(drop).map_err(|error| Failure::rpc(&error))
     }
 }
 

@@ -9,8 +9,8 @@ use quorate_proto::etcdserverpb as pb;
 
 use super::is_serializable;
 use crate::failure::{Exit, Failure};
-use crate::globals::{Context, Patience, Session};
-use crate::output::{Answer, MemberChange};
+use crate::globals::{CallTimeout, Context, Session};
+use crate::output::{MemberChange, Output};
 
 /// `member`.
 #[derive(Debug, Args)]
@@ -89,68 +89,71 @@ async fn add(
         [name] => name.to_string_lossy(),
         _ => return Err(Failure::arguments("too many arguments")),
     };
-    let urls = peer_urls_of(peer_urls)?;
+    let urls = parse_peer_urls(peer_urls)?;
     check_urls(&urls)?;
-    let session = context.open(Patience::Short).await?;
-    let answer = session.client.member_add(urls, learner).await;
-    let response = answer.map_err(|error| Failure::call(&error))?;
+    let session = context.open(CallTimeout::FromFlag).await?;
+    let result = session.client.member_add(urls, learner).await;
+    let response = result.map_err(|error| Failure::rpc(&error))?;
     let change = MemberChange::Added {
         name: &name,
         response: &response,
     };
-    session.printer.print(Answer::MemberChange(change))
+    session.printer.print(Output::MemberChange(change))
 }
 
 async fn remove(context: &Context, args: &[OsString]) -> Result<(), Failure> {
-    let (id, session) = open_for(context, args).await?;
-    let answer = session.client.member_remove(id).await;
-    let response = &answer.map_err(|error| Failure::call(&error))?;
+    let (id, session) = parse_id_and_open(context, args).await?;
+    let result = session.client.member_remove(id).await;
+    let response = &result.map_err(|error| Failure::rpc(&error))?;
     let change = MemberChange::Removed { id, response };
-    session.printer.print(Answer::MemberChange(change))
+    session.printer.print(Output::MemberChange(change))
 }
 
 async fn update(context: &Context, args: &[OsString], peer_urls: &str) -> Result<(), Failure> {
-    let id = id_of(args)?;
-    let urls = peer_urls_of(peer_urls)?;
-    let session = context.open(Patience::Short).await?;
-    let answer = session.client.member_update(id, urls).await;
-    let response = &answer.map_err(|error| Failure::call(&error))?;
+    let id = parse_member_id(args)?;
+    let urls = parse_peer_urls(peer_urls)?;
+    let session = context.open(CallTimeout::FromFlag).await?;
+    let result = session.client.member_update(id, urls).await;
+    let response = &result.map_err(|error| Failure::rpc(&error))?;
     let change = MemberChange::Updated { id, response };
-    session.printer.print(Answer::MemberChange(change))
+    session.printer.print(Output::MemberChange(change))
 }
 
 async fn promote(context: &Context, args: &[OsString]) -> Result<(), Failure> {
-    let (id, session) = open_for(context, args).await?;
-    let answer = session.client.member_promote(id).await;
-    let response = &answer.map_err(|error| Failure::call(&error))?;
+    let (id, session) = parse_id_and_open(context, args).await?;
+    let result = session.client.member_promote(id).await;
+    let response = &result.map_err(|error| Failure::rpc(&error))?;
     let change = MemberChange::Promoted { id, response };
-    session.printer.print(Answer::MemberChange(change))
+    session.printer.print(Output::MemberChange(change))
 }
 
 async fn list(context: &Context, consistency: &str) -> Result<(), Failure> {
     let linearizable = !is_serializable(consistency)?;
-    let session = context.open(Patience::Short).await?;
-    let answer = session.client.member_list(linearizable).await;
-    let response: pb::MemberListResponse = answer.map_err(|error| Failure::call(&error))?;
-    session.printer.print(Answer::Members(&response))
+    let session = context.open(CallTimeout::FromFlag).await?;
+    let result = session.client.member_list(linearizable).await;
+    let response: pb::MemberListResponse = result.map_err(|error| Failure::rpc(&error))?;
+    session.printer.print(Output::Members(&response))
 }
 
-async fn open_for(context: &Context, args: &[OsString]) -> Result<(u64, Session), Failure> {
-    let id = id_of(args)?;
-    Ok((id, context.open(Patience::Short).await?))
+async fn parse_id_and_open(
+    context: &Context,
+    args: &[OsString],
+) -> Result<(u64, Session), Failure> {
+    let id = parse_member_id(args)?;
+    Ok((id, context.open(CallTimeout::FromFlag).await?))
 }
 
-fn id_of(args: &[OsString]) -> Result<u64, Failure> {
+fn parse_member_id(args: &[OsString]) -> Result<u64, Failure> {
     let [id] = args else {
         return Err(Failure::arguments("member ID is not provided"));
     };
     parse_uint(id.as_bytes(), 16).map_err(|error| {
-        let words = format!("bad member ID arg ({error}), expecting ID in Hex");
-        Failure::arguments(words)
+        let message = format!("bad member ID arg ({error}), expecting ID in Hex");
+        Failure::arguments(message)
     })
 }
 
-fn peer_urls_of(text: &str) -> Result<Vec<String>, Failure> {
+fn parse_peer_urls(text: &str) -> Result<Vec<String>, Failure> {
     if text.is_empty() {
         return Err(Failure::arguments("member peer urls not provided"));
     }
@@ -159,8 +162,8 @@ fn peer_urls_of(text: &str) -> Result<Vec<String>, Failure> {
 
 /// etcdctl's library looks at each URL before it asks.
 fn check_urls(urls: &[String]) -> Result<(), Failure> {
-    let refused = urls.iter().find_map(|url| check_url(url).err());
-    refused.map_or(Ok(()), |words| Err(Failure::new(Exit::General, words)))
+    let first_error = urls.iter().find_map(|url| check_url(url).err());
+    first_error.map_or(Ok(()), |message| Err(Failure::new(Exit::General, message)))
 }
 
 fn check_url(url: &str) -> Result<(), String> {
@@ -174,12 +177,12 @@ fn check_url(url: &str) -> Result<(), String> {
     if scheme.starts_with("unix") {
         return Ok(());
     }
-    let (place, path) = url[scheme.len()..]
+    let (address, path) = url[scheme.len()..]
         .split_once('/')
-        .map_or((&url[scheme.len()..], None), |(place, path)| {
-            (place, Some(path))
+        .map_or((&url[scheme.len()..], None), |(address, path)| {
+            (address, Some(path))
         });
-    if place
+    if address
         .rsplit_once(':')
         .is_none_or(|(host, _)| host.ends_with(':'))
     {
@@ -198,8 +201,8 @@ mod tests {
     use super::check_url;
 
     #[test]
-    fn urls_are_refused_in_etcds_words() {
-        for (url, words) in [
+    fn invalid_urls_get_etcd_error_messages() {
+        for (url, message) in [
             ("foo", "URL scheme must be http, https, unix, or unixs: foo"),
             (
                 "http://127.0.0.1",
@@ -207,7 +210,7 @@ mod tests {
             ),
             ("http://a:1/x", "URL must not contain a path: http://a:1/x"),
         ] {
-            assert_eq!(check_url(url).unwrap_err(), words);
+            assert_eq!(check_url(url).unwrap_err(), message);
         }
         for url in ["http://a:1", "https://[::1]:2380", "unix://socket"] {
             assert_eq!(check_url(url), Ok(()));

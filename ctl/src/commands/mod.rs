@@ -12,6 +12,7 @@ mod elect;
 mod endpoint;
 mod get;
 mod lease;
+mod lease_session;
 mod lock;
 mod make_mirror;
 mod member;
@@ -20,7 +21,6 @@ mod options;
 mod put;
 mod role;
 mod snapshot;
-mod tenure;
 mod top;
 mod tree;
 mod txn;
@@ -111,7 +111,7 @@ impl Command {
     pub(crate) async fn run(
         self,
         context: &Context,
-        declared: fn() -> clap::Command,
+        definition: fn() -> clap::Command,
     ) -> Result<(), Failure> {
         match self {
             Self::Get(get) => get.run(context).await,
@@ -135,8 +135,8 @@ impl Command {
             Self::MoveLeader(move_leader) => move_leader.run(context).await,
             Self::Snapshot(snapshot) => snapshot.run(context).await,
             Self::Check(check) => check.run(context).await,
-            Self::Completion(completion) => completion.run(declared()),
-            Self::Options(_) => options::run(&declared()),
+            Self::Completion(completion) => completion.run(definition()),
+            Self::Options(_) => options::run(&definition()),
             Self::Tree(tree) => tree.run(context).await,
             Self::Top(top) => top.run(context).await,
             Self::Ui(ui) => ui.run(context).await,
@@ -146,7 +146,7 @@ impl Command {
 }
 
 /// A name from the command line: protobuf takes no other text than UTF-8.
-fn text(argument: &OsStr) -> String {
+fn lossy_string(argument: &OsStr) -> String {
     argument.to_string_lossy().into_owned()
 }
 

@@ -7,8 +7,8 @@ use clap::Args;
 use quorate_etcd_cli::go::number::parse_uint;
 
 use crate::failure::Failure;
-use crate::globals::{Context, Patience};
-use crate::output::Answer;
+use crate::globals::{CallTimeout, Context};
+use crate::output::Output;
 
 /// Flags of `move-leader`.
 #[derive(Debug, Args)]
@@ -24,9 +24,9 @@ impl MoveLeader {
             return Err(Failure::arguments("move-leader command needs 1 argument"));
         };
         let to = parse_uint(target.as_bytes(), 16).map_err(Failure::arguments)?;
-        let session = context.open(Patience::Short).await?;
+        let session = context.open(CallTimeout::FromFlag).await?;
         for endpoint in session.client.endpoints() {
-            let call = |error| Failure::call(&error);
+            let call = |error| Failure::rpc(&error);
             let client = session
                 .client
                 .with_endpoint(endpoint.clone())
@@ -38,12 +38,12 @@ impl MoveLeader {
                 let response = &response;
                 return session
                     .printer
-                    .print(Answer::MoveLeader { from, to, response });
+                    .print(Output::MoveLeader { from, to, response });
             }
         }
         let endpoints = session.client.endpoints().iter().map(ToString::to_string);
         let endpoints: Vec<String> = endpoints.collect();
-        let words = format!("no leader endpoint given at [{}]", endpoints.join(" "));
-        Err(Failure::arguments(words))
+        let message = format!("no leader endpoint given at [{}]", endpoints.join(" "));
+        Err(Failure::arguments(message))
     }
 }

@@ -13,11 +13,13 @@ pub(crate) struct Options {
     args: Vec<OsString>,
 }
 
-pub(super) fn run(declared: &clap::Command) -> Result<(), Failure> {
-    let flags = declared.get_arguments().filter(|flag| flag.is_global_set());
-    let mut page = clap::Command::new("options")
+pub(super) fn run(definition: &clap::Command) -> Result<(), Failure> {
+    let flags = definition
+        .get_arguments()
+        .filter(|flag| flag.is_global_set());
+    let mut help = clap::Command::new("options")
         .disable_help_flag(true)
         .help_template("The following options can be passed to any command:\n\n{options}\n")
         .args(flags.cloned());
-    crate::output::write(page.render_help().to_string().as_bytes())
+    crate::output::write(help.render_help().to_string().as_bytes())
 }

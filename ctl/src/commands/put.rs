@@ -9,8 +9,8 @@ use quorate_etcd_cli::go::number::parse_int;
 use quorate_proto::etcdserverpb as pb;
 
 use crate::failure::Failure;
-use crate::globals::{Context, Patience};
-use crate::output::Answer;
+use crate::globals::{CallTimeout, Context};
+use crate::output::Output;
 
 /// Flags of `put`, here and in transactions.
 #[derive(Debug, Args)]
@@ -38,24 +38,24 @@ pub(crate) enum Stdin {
     /// From stdin.
     Value,
     /// Nowhere: stdin holds the transaction.
-    Taken,
+    Unavailable,
 }
 
 impl Put {
     /// Asks and prints.
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let request = self.request(Stdin::Value)?;
-        let session = context.open(Patience::Short).await?;
-        let answer = session.client.put(request).await;
-        let response = answer.map_err(|error| Failure::call(&error))?;
-        session.printer.print(Answer::Put(&response))
+        let session = context.open(CallTimeout::FromFlag).await?;
+        let result = session.client.put(request).await;
+        let response = result.map_err(|error| Failure::rpc(&error))?;
+        session.printer.print(Output::Put(&response))
     }
 
     /// The request that the arguments mean.
     pub(crate) fn request(self, stdin: Stdin) -> Result<pb::PutRequest, Failure> {
-        const NEEDS: &str = "put command needs 1 argument and input from stdin or 2 arguments";
+        const USAGE: &str = "put command needs 1 argument and input from stdin or 2 arguments";
         let mut args = self.args.into_iter().map(OsStringExt::into_vec);
-        let key = args.next().ok_or_else(|| Failure::arguments(NEEDS))?;
+        let key = args.next().ok_or_else(|| Failure::arguments(USAGE))?;
         let value = match (self.ignore_value, args.next()) {
             (true, None) => Vec::new(),
             (true, Some(_)) => {
@@ -70,7 +70,7 @@ impl Put {
                     std::io::stdin().read_to_end(&mut value)?;
                 }
                 if value.is_empty() {
-                    return Err(Failure::arguments(NEEDS));
+                    return Err(Failure::arguments(USAGE));
                 }
                 value
             }

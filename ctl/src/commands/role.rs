@@ -7,10 +7,10 @@ use clap::{Args, Subcommand};
 use quorate_proto::authpb::{Permission, permission};
 use quorate_proto::etcdserverpb as pb;
 
-use super::text;
+use super::lossy_string;
 use crate::failure::Failure;
-use crate::globals::{Context, Patience, Session};
-use crate::output::Answer;
+use crate::globals::{CallTimeout, Context, Session};
+use crate::output::Output;
 use crate::range::{NO_END, prefix_end};
 
 /// `role`.
@@ -77,7 +77,7 @@ impl Role {
             RoleCommand::Delete { args } => delete(context, &args).await,
             RoleCommand::Get { args } => {
                 let name = one_role(&args, "get")?;
-                let session = context.open(Patience::Endless).await?;
+                let session = context.open(CallTimeout::Unlimited).await?;
                 show(&session, name).await
             }
             RoleCommand::List { args } => list(context, &args).await,
@@ -90,15 +90,15 @@ impl Role {
 /// Prints a role's permissions.
 pub(super) async fn show(session: &Session, role: String) -> Result<(), Failure> {
     let request = pb::AuthRoleGetRequest { role: role.clone() };
-    let answer = session.client.role_get(request).await;
-    let response = answer.map_err(|error| Failure::call(&error))?;
-    session.printer.print(Answer::Role(&role, &response))
+    let result = session.client.role_get(request).await;
+    let response = result.map_err(|error| Failure::rpc(&error))?;
+    session.printer.print(Output::Role(&role, &response))
 }
 
 /// The one role that a command is about.
 fn one_role(args: &[OsString], command: &str) -> Result<String, Failure> {
     match args {
-        [name] => Ok(text(name)),
+        [name] => Ok(lossy_string(name)),
         _ => Err(Failure::arguments(format!(
             "role {command} command requires role name as its argument"
         ))),
@@ -107,30 +107,30 @@ fn one_role(args: &[OsString], command: &str) -> Result<String, Failure> {
 
 async fn add(context: &Context, args: &[OsString]) -> Result<(), Failure> {
     let name = one_role(args, "add")?;
-    let session = context.open(Patience::Endless).await?;
-    let words = format!("Role {name} created");
-    let answer = session
+    let session = context.open(CallTimeout::Unlimited).await?;
+    let message = format!("Role {name} created");
+    let result = session
         .client
         .role_add(pb::AuthRoleAddRequest { name })
         .await;
-    let response = answer.map_err(|error| Failure::call(&error))?;
+    let response = result.map_err(|error| Failure::rpc(&error))?;
     let header = &response.header;
-    session.printer.print(Answer::Done {
-        words: &words,
+    session.printer.print(Output::Confirmation {
+        message: &message,
         header,
     })
 }
 
 async fn delete(context: &Context, args: &[OsString]) -> Result<(), Failure> {
     let role = one_role(args, "delete")?;
-    let session = context.open(Patience::Endless).await?;
-    let words = format!("Role {role} deleted");
+    let session = context.open(CallTimeout::Unlimited).await?;
+    let message = format!("Role {role} deleted");
     let request = pb::AuthRoleDeleteRequest { role };
-    let answer = session.client.role_delete(request).await;
-    let response = answer.map_err(|error| Failure::call(&error))?;
+    let result = session.client.role_delete(request).await;
+    let response = result.map_err(|error| Failure::rpc(&error))?;
     let header = &response.header;
-    session.printer.print(Answer::Done {
-        words: &words,
+    session.printer.print(Output::Confirmation {
+        message: &message,
         header,
     })
 }
@@ -141,27 +141,27 @@ async fn list(context: &Context, args: &[OsString]) -> Result<(), Failure> {
             "role list command requires no arguments",
         ));
     }
-    let session = context.open(Patience::Endless).await?;
-    let answer = session.client.role_list(pb::AuthRoleListRequest {}).await;
-    let response = answer.map_err(|error| Failure::call(&error))?;
-    session.printer.print(Answer::Roles(&response))
+    let session = context.open(CallTimeout::Unlimited).await?;
+    let result = session.client.role_list(pb::AuthRoleListRequest {}).await;
+    let response = result.map_err(|error| Failure::rpc(&error))?;
+    session.printer.print(Output::Roles(&response))
 }
 
 async fn grant(context: &Context, args: &[OsString], keys: Keys) -> Result<(), Failure> {
     let [name, kind, key, end @ ..] = args else {
-        let words = "role grant command requires role name, permission type, and key [endkey] as its argument";
-        return Err(Failure::arguments(words));
+        let message = "role grant command requires role name, permission type, and key [endkey] as its argument";
+        return Err(Failure::arguments(message));
     };
-    let kind = text(kind);
+    let kind = lossy_string(kind);
     let Some(permission) = permission::Type::from_str_name(&kind.to_uppercase()) else {
         return Err(Failure::arguments(format!(
             "invalid permission type: {kind}"
         )));
     };
     let (key, range_end) = keys.range(key.as_bytes(), end)?;
-    let name = text(name);
-    let session = context.open(Patience::Endless).await?;
-    let words = format!("Role {name} updated");
+    let name = lossy_string(name);
+    let session = context.open(CallTimeout::Unlimited).await?;
+    let message = format!("Role {name} updated");
     let request = pb::AuthRoleGrantPermissionRequest {
         name,
         perm: Some(Permission {
@@ -170,41 +170,41 @@ async fn grant(context: &Context, args: &[OsString], keys: Keys) -> Result<(), F
             range_end: range_end.into(),
         }),
     };
-    let answer = session.client.role_grant_permission(request).await;
-    let response = answer.map_err(|error| Failure::call(&error))?;
+    let result = session.client.role_grant_permission(request).await;
+    let response = result.map_err(|error| Failure::rpc(&error))?;
     let header = &response.header;
-    session.printer.print(Answer::Done {
-        words: &words,
+    session.printer.print(Output::Confirmation {
+        message: &message,
         header,
     })
 }
 
 async fn revoke(context: &Context, args: &[OsString], keys: Keys) -> Result<(), Failure> {
     let [role, key, end @ ..] = args else {
-        let words =
+        let message =
             "role revoke-permission command requires role name and key [endkey] as its argument";
-        return Err(Failure::arguments(words));
+        return Err(Failure::arguments(message));
     };
     let (first, range_end) = keys.range(key.as_bytes(), end)?;
-    let role = text(role);
-    let session = context.open(Patience::Endless).await?;
-    let key = text(key);
-    let what = match range_end.as_slice() {
+    let role = lossy_string(role);
+    let session = context.open(CallTimeout::Unlimited).await?;
+    let key = lossy_string(key);
+    let scope = match range_end.as_slice() {
         b"" => format!("key {key}"),
         NO_END => format!("range [{key}, <open ended>"),
         end => format!("range [{key}, {})", String::from_utf8_lossy(end)),
     };
-    let words = format!("Permission of {what} is revoked from role {role}");
+    let message = format!("Permission of {scope} is revoked from role {role}");
     let request = pb::AuthRoleRevokePermissionRequest {
         role,
         key: first.into(),
         range_end: range_end.into(),
     };
-    let answer = session.client.role_revoke_permission(request).await;
-    let response = answer.map_err(|error| Failure::call(&error))?;
+    let result = session.client.role_revoke_permission(request).await;
+    let response = result.map_err(|error| Failure::rpc(&error))?;
     let header = &response.header;
-    session.printer.print(Answer::Done {
-        words: &words,
+    session.printer.print(Output::Confirmation {
+        message: &message,
         header,
     })
 }
@@ -213,8 +213,8 @@ impl Keys {
     /// Key and range end of a permission. No key stands for the first one there can be.
     fn range(self, key: &[u8], end: &[OsString]) -> Result<(Vec<u8>, Vec<u8>), Failure> {
         if self.prefix && self.from_key && (key.is_empty() || end.is_empty()) {
-            let words = "--from-key and --prefix flags are mutually exclusive";
-            return Err(Failure::arguments(words));
+            let message = "--from-key and --prefix flags are mutually exclusive";
+            return Err(Failure::arguments(message));
         }
         if key.is_empty() {
             let is_open = self.prefix || self.from_key;
@@ -228,8 +228,8 @@ impl Keys {
         };
         let end = match (end.first(), flag) {
             (Some(_), Some(flag)) => {
-                let words = format!("unexpected endkey argument with {flag} flag");
-                return Err(Failure::arguments(words));
+                let message = format!("unexpected endkey argument with {flag} flag");
+                return Err(Failure::arguments(message));
             }
             (Some(end), None) => end.as_bytes().to_vec(),
             (None, Some("--prefix")) => prefix_end(key),

@@ -22,8 +22,8 @@ use quorate_etcd_cli::table::size;
 use quorate_net::client::Client;
 
 use crate::cobra::NAME;
-use crate::failure::{Exit, Failure, describe, log_fields, log_line};
-use crate::globals::{Context, Patience};
+use crate::failure::{Exit, Failure, describe_error, log_fields, log_line};
+use crate::globals::{CallTimeout, Context};
 use crate::output::write;
 
 /// An image ends with a sector, so that this rest says that the digest is there.
@@ -31,7 +31,7 @@ const SECTOR_BYTES: u64 = 512;
 const DIGEST_BYTES: u64 = 32;
 
 /// The tool for files that no member works on.
-const TOOL: &str = "quorateutl";
+const QUORATEUTL: &str = "quorateutl";
 
 /// How often a long transfer says how far it is.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
@@ -69,58 +69,62 @@ impl Snapshot {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let args = match &self.command {
             SnapshotCommand::Save { args } => args,
-            SnapshotCommand::Restore { args } => return Err(become_tool("restore", args)),
-            SnapshotCommand::Status { args } => return Err(become_tool("status", args)),
+            SnapshotCommand::Restore { args } => return Err(exec_quorateutl("restore", args)),
+            SnapshotCommand::Status { args } => return Err(exec_quorateutl("status", args)),
         };
         let [file] = args.as_slice() else {
             return Err(Failure::arguments(
                 "snapshot save expects one argument <filename>",
             ));
         };
-        let session = context.open(Patience::Endless).await?;
+        let session = context.open(CallTimeout::Unlimited).await?;
         let path = Path::new(file);
-        let part = Part::create(path)?;
+        let part = PartialFile::create(path)?;
         let fetched = fetch(&session.client, part);
-        let fetched = match context.command_timeout_given() {
+        let fetched = match context.explicit_command_timeout() {
             None => fetched.await,
             Some(timeout) => tokio::time::timeout(timeout, fetched)
                 .await
                 .unwrap_or_else(|_| Err(interrupted("context deadline exceeded"))),
         };
         let (part, version) = fetched?;
-        part.give_name(path)?;
-        let mut words = format!("Snapshot saved at {}\n", path.display());
+        part.rename_to(path)?;
+        let mut summary = format!("Snapshot saved at {}\n", path.display());
         if !version.is_empty() {
-            words += &format!("Server version {version}\n");
+            summary += &format!("Server version {version}\n");
         }
-        write(words.as_bytes())
+        write(summary.as_bytes())
     }
 }
 
 /// `quorateutl snapshot ...` in this process's place, so that its output, its exit code and signals are this command's.
 /// Returns only if there is no such tool.
-fn become_tool(command: &str, args: &[OsString]) -> Failure {
-    let beside = std::env::current_exe().map(|binary| binary.with_file_name(TOOL));
-    for tool in beside.into_iter().chain([PathBuf::from(TOOL)]) {
+fn exec_quorateutl(command: &str, args: &[OsString]) -> Failure {
+    let sibling = std::env::current_exe().map(|binary| binary.with_file_name(QUORATEUTL));
+    for tool in sibling.into_iter().chain([PathBuf::from(QUORATEUTL)]) {
         let error = Command::new(&tool)
             .args(["snapshot", command])
             .args(args)
             .exec();
         if error.kind() != io::ErrorKind::NotFound {
-            let message = format!("could not run {}: {}", tool.display(), words(&error));
+            let message = format!(
+                "could not run {}: {}",
+                tool.display(),
+                go_error_text(&error)
+            );
             return Failure::new(Exit::General, message);
         }
     }
     let message = format!(
-        "snapshot {command} requires {TOOL}; install it in the same directory as {} or on the PATH",
+        "snapshot {command} requires {QUORATEUTL}; install it in the same directory as {} or on the PATH",
         NAME
     );
     Failure::new(Exit::General, message)
 }
 
 /// Writes the stream into the file; answers the storage version that came with it.
-async fn fetch(client: &Client, mut part: Part) -> Result<(Part, String), Failure> {
-    let begin = Instant::now();
+async fn fetch(client: &Client, mut part: PartialFile) -> Result<(PartialFile, String), Failure> {
+    let start = Instant::now();
     let endpoint = match client.endpoints() {
         [endpoint] => endpoint.to_string(),
         several => {
@@ -131,11 +135,11 @@ async fn fetch(client: &Client, mut part: Part) -> Result<(Part, String), Failur
             )));
         }
     };
-    let failed = |error: &_| interrupted(describe(error));
+    let failed = |error: &_| interrupted(describe_error(error));
     let mut blobs = client.snapshot().await.map_err(|error| failed(&error))?;
     log_line("info", "fetching snapshot", "endpoint", &endpoint);
     let mut version = String::new();
-    let mut said = begin;
+    let mut last_report = start;
     while let Some(message) = blobs
         .message()
         .await
@@ -143,8 +147,8 @@ async fn fetch(client: &Client, mut part: Part) -> Result<(Part, String), Failur
     {
         part.write(&message.blob)?;
         version = message.version;
-        if said.elapsed() >= PROGRESS_INTERVAL {
-            said = Instant::now();
+        if last_report.elapsed() >= PROGRESS_INTERVAL {
+            last_report = Instant::now();
             let fields = [
                 ("received", size(part.bytes)),
                 ("remaining", size(message.remaining_bytes)),
@@ -156,7 +160,7 @@ async fn fetch(client: &Client, mut part: Part) -> Result<(Part, String), Failur
     let fields = [
         ("endpoint", endpoint),
         ("size", size(part.bytes)),
-        ("took", duration::format(begin.elapsed())),
+        ("took", duration::format(start.elapsed())),
         ("etcd-version", version.clone()),
     ];
     log_fields("info", "fetched snapshot", &fields);
@@ -164,18 +168,18 @@ async fn fetch(client: &Client, mut part: Part) -> Result<(Part, String), Failur
 }
 
 /// A failure behind the arguments, all of which have one exit code.
-fn interrupted(words: impl std::fmt::Display) -> Failure {
-    Failure::new(Exit::Interrupted, words)
+fn interrupted(message: impl std::fmt::Display) -> Failure {
+    Failure::new(Exit::Interrupted, message)
 }
 
 /// The file while it is not whole; it goes when this goes.
-struct Part {
+struct PartialFile {
     path: PathBuf,
     file: File,
     bytes: u64,
 }
 
-impl Part {
+impl PartialFile {
     fn create(path: &Path) -> Result<Self, Failure> {
         let mut name = path.as_os_str().to_owned();
         name.push(".part");
@@ -186,12 +190,14 @@ impl Part {
             .truncate(true)
             .mode(0o600)
             .open(&part);
-        let shown = part.display().to_string();
+        let display_path = part.display().to_string();
         let file = file.map_err(|error| {
-            let reason = words(&error);
-            interrupted(format!("could not open {shown} (open {shown}: {reason})"))
+            let reason = go_error_text(&error);
+            interrupted(format!(
+                "could not open {display_path} (open {display_path}: {reason})"
+            ))
         })?;
-        log_line("info", "created temporary db file", "path", &shown);
+        log_line("info", "created temporary db file", "path", &display_path);
         Ok(Self {
             path: part,
             file,
@@ -201,7 +207,7 @@ impl Part {
 
     fn write(&mut self, blob: &[u8]) -> Result<(), Failure> {
         let written = self.file.write_all(blob);
-        written.map_err(|error| self.failed("write", &error))?;
+        written.map_err(|error| self.io_failure("write", &error))?;
         self.bytes += blob.len() as u64;
         Ok(())
     }
@@ -215,32 +221,32 @@ impl Part {
             )));
         }
         let synced = self.file.sync_all();
-        synced.map_err(|error| self.failed("fsync", &error))
+        synced.map_err(|error| self.io_failure("fsync", &error))
     }
 
-    fn give_name(self, path: &Path) -> Result<(), Failure> {
+    fn rename_to(self, path: &Path) -> Result<(), Failure> {
         let (part, name) = (self.path.display(), path.display());
         std::fs::rename(&self.path, path).map_err(|error| {
-            let reason = words(&error);
+            let reason = go_error_text(&error);
             interrupted(format!(
                 "could not rename {part} to {name} (rename {part} {name}: {reason})"
             ))
         })?;
         // The name must survive a power loss as the content does.
-        let whole = std::path::absolute(path)?;
-        let directory = whole.parent().unwrap_or(&whole);
+        let absolute = std::path::absolute(path)?;
+        let directory = absolute.parent().unwrap_or(&absolute);
         File::open(directory)?.sync_all()?;
         log_line("info", "saved", "path", &name.to_string());
         Ok(())
     }
 
-    fn failed(&self, operation: &str, error: &io::Error) -> Failure {
-        let (path, reason) = (self.path.display(), words(error));
+    fn io_failure(&self, operation: &str, error: &io::Error) -> Failure {
+        let (path, reason) = (self.path.display(), go_error_text(error));
         interrupted(format!("{operation} {path}: {reason}"))
     }
 }
 
-impl Drop for Part {
+impl Drop for PartialFile {
     fn drop(&mut self) {
         // It has its name by now, or is not wanted.
         let _ = std::fs::remove_file(&self.path);
@@ -248,10 +254,10 @@ impl Drop for Part {
 }
 
 /// What the system said, as Go says it.
-fn words(error: &io::Error) -> String {
+fn go_error_text(error: &io::Error) -> String {
     let text = error.to_string();
     let text = text.split(" (os error").next().unwrap_or_default();
-    let mut letters = text.chars();
-    let first = letters.next().map(|first| first.to_ascii_lowercase());
-    first.into_iter().chain(letters).collect()
+    let mut characters = text.chars();
+    let first = characters.next().map(|first| first.to_ascii_lowercase());
+    first.into_iter().chain(characters).collect()
 }

@@ -7,9 +7,9 @@ use futures_util::future::join_all;
 use quorate_etcd_cli::table::{draw, size};
 use serde::Serialize;
 
-use super::check::{Client, Page, largest_clients, members};
-use crate::failure::{Exit, Failure, complain, describe};
-use crate::globals::{Context, Patience};
+use super::check::{ClientUsage, Metrics, largest_clients, members};
+use crate::failure::{Exit, Failure, describe_error, print_stderr};
+use crate::globals::{CallTimeout, Context};
 use crate::output::{Format, write};
 
 const COLUMNS: &[&str] = &[
@@ -30,48 +30,51 @@ pub(crate) struct Top {
 
 /// What a member tells of its clients.
 #[derive(Debug, Serialize)]
-struct Told {
+struct MemberClients {
     member: String,
-    clients: Vec<Client>,
+    clients: Vec<ClientUsage>,
 }
 
 impl Top {
     /// Asks all members. Those that do not answer are named, and make the command fail when all others are shown.
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
-        let session = context.open(Patience::Short).await?;
+        let session = context.open(CallTimeout::FromFlag).await?;
         let members = members(&session.client).await?;
-        let pages = join_all(members.iter().map(async |member| {
+        let scrapes = join_all(members.iter().map(async |member| {
             let client = member.client.as_ref().map_err(Clone::clone)?;
-            client.metrics().await.map_err(|error| describe(&error))
+            client
+                .metrics()
+                .await
+                .map_err(|error| describe_error(&error))
         }));
-        let (mut told, mut is_whole) = (Vec::new(), true);
-        for (member, page) in members.iter().zip(pages.await) {
+        let (mut reports, mut is_complete) = (Vec::new(), true);
+        for (member, metrics) in members.iter().zip(scrapes.await) {
             let member = member.name.escape_debug().to_string();
-            match page {
-                Ok(page) => told.push(Told {
+            match metrics {
+                Ok(metrics) => reports.push(MemberClients {
                     member,
-                    clients: largest_clients(&Page(&page)),
+                    clients: largest_clients(&Metrics(&metrics)),
                 }),
                 Err(error) => {
-                    complain(format_args!("{member}: {}", error.escape_debug()));
-                    is_whole = false;
+                    print_stderr(format_args!("{member}: {}", error.escape_debug()));
+                    is_complete = false;
                 }
             }
         }
         let text = match session.printer.format {
-            Format::Json => serde_json::to_string(&told).expect("it is plain data") + "\n",
-            _ => draw(COLUMNS, &rows(&told)),
+            Format::Json => serde_json::to_string(&reports).expect("it is plain data") + "\n",
+            _ => draw(COLUMNS, &rows(&reports)),
         };
         write(text.as_bytes())?;
-        if !is_whole {
-            return Err(Failure::said(Exit::General, String::new()));
+        if !is_complete {
+            return Err(Failure::raw(Exit::General, String::new()));
         }
         Ok(())
     }
 }
 
-fn rows(told: &[Told]) -> Vec<Vec<String>> {
-    let row = |member: &str, client: &Client| {
+fn rows(reports: &[MemberClients]) -> Vec<Vec<String>> {
+    let row = |member: &str, client: &ClientUsage| {
         vec![
             member.to_owned(),
             client.name().escape_debug().to_string(),
@@ -81,8 +84,10 @@ fn rows(told: &[Told]) -> Vec<Vec<String>> {
             size(client.sent_bytes as u64),
         ]
     };
-    let rows = told
+    let rows = reports
         .iter()
-        .flat_map(|Told { member, clients }| clients.iter().map(move |client| row(member, client)));
+        .flat_map(|MemberClients { member, clients }| {
+            clients.iter().map(move |client| row(member, client))
+        });
     rows.collect()
 }

@@ -8,9 +8,9 @@ use clap::Args;
 use quorate_etcd_cli::go::quote::quote;
 use quorate_net::client::{Client, ClientError};
 
-use crate::console::folder::{Wanted, counts, list};
+use crate::console::directory::{ListRequest, counts, list};
 use crate::failure::Failure;
-use crate::globals::{Context, Patience, go_int};
+use crate::globals::{CallTimeout, Context, parse_int_flag};
 
 /// Flags of `tree`.
 #[derive(Debug, Args)]
@@ -21,24 +21,24 @@ pub(crate) struct Tree {
     #[arg(long, default_value = "/")]
     separator: OsString,
     /// Number of levels to expand; 0 means no limit
-    #[arg(long, default_value = "3", value_parser = go_int)]
+    #[arg(long, default_value = "3", value_parser = parse_int_flag)]
     depth: i64,
     /// Maximum number of entries to show per folder; 0 means no limit
-    #[arg(long, default_value = "20", value_parser = go_int)]
+    #[arg(long, default_value = "20", value_parser = parse_int_flag)]
     limit: i64,
     /// Specify the kv revision
-    #[arg(long, default_value = "0", value_parser = go_int)]
+    #[arg(long, default_value = "0", value_parser = parse_int_flag)]
     rev: i64,
 }
 
 /// A folder whose entries are being printed.
-struct Open {
+struct OpenDirectory {
     prefix: Vec<u8>,
     /// What stands before its entries.
-    margin: String,
+    indent: String,
     rows: std::vec::IntoIter<Row>,
     /// Entries that are not shown; none if they were not even read.
-    hidden: Option<Hidden>,
+    omitted: Option<Omitted>,
 }
 
 struct Row {
@@ -47,9 +47,9 @@ struct Row {
     count: Option<i64>,
 }
 
-enum Hidden {
-    Some(usize),
-    Unread,
+enum Omitted {
+    Count(usize),
+    Unknown,
 }
 
 impl Tree {
@@ -63,117 +63,125 @@ impl Tree {
         if self.separator.is_empty() {
             return Err(Failure::arguments("--separator must not be empty"));
         }
-        let session = context.open(Patience::Short).await?;
-        let failed = |error: ClientError| Failure::call(&error);
+        let session = context.open(CallTimeout::FromFlag).await?;
+        let failed = |error: ClientError| Failure::rpc(&error);
         let prefix = self
             .args
             .first()
             .map_or(Vec::new(), |prefix| prefix.as_bytes().to_vec());
         let all = counts(&session.client, std::slice::from_ref(&prefix), self.rev).await;
         let count = all.map_err(failed)?.first().copied().unwrap_or_default();
-        let line = format!("{} ({count})\n", shown(&prefix, b"."));
+        let line = format!("{} ({count})\n", escape_for_terminal(&prefix, b"."));
         crate::output::write(line.as_bytes())?;
 
         let mut revision = self.rev;
         let root = self
-            .open(&session.client, prefix, String::new(), &mut revision)
+            .read_directory(&session.client, prefix, String::new(), &mut revision)
             .await;
-        let mut folders = vec![root.map_err(failed)?];
-        while let Some(folder) = folders.last_mut() {
-            let Some(row) = folder.rows.next() else {
-                if let Some(hidden) = &folder.hidden {
-                    let line = match hidden {
-                        Hidden::Some(count) => format!("{}└── … {count} more\n", folder.margin),
-                        Hidden::Unread => format!("{}└── … more\n", folder.margin),
+        let mut directories = vec![root.map_err(failed)?];
+        while let Some(directory) = directories.last_mut() {
+            let Some(row) = directory.rows.next() else {
+                if let Some(omitted) = &directory.omitted {
+                    let line = match omitted {
+                        Omitted::Count(count) => {
+                            format!("{}└── … {count} more\n", directory.indent)
+                        }
+                        Omitted::Unknown => format!("{}└── … more\n", directory.indent),
                     };
                     crate::output::write(line.as_bytes())?;
                 }
-                folders.pop();
+                directories.pop();
                 continue;
             };
-            let is_last = folder.rows.len() == 0 && folder.hidden.is_none();
-            let (branch, below) = if is_last {
+            let is_last = directory.rows.len() == 0 && directory.omitted.is_none();
+            let (branch, child_indent) = if is_last {
                 ("└── ", "    ")
             } else {
                 ("├── ", "│   ")
             };
-            let mut line = format!("{}{branch}{}", folder.margin, shown(&row.entry, b"\"\""));
+            let mut line = format!(
+                "{}{branch}{}",
+                directory.indent,
+                escape_for_terminal(&row.entry, b"\"\"")
+            );
             if let Some(count) = row.count {
                 write!(line, " ({count})").expect("a text takes all");
             }
             line.push('\n');
             crate::output::write(line.as_bytes())?;
-            let is_open = self.depth <= 0 || (folders.len() as i64) < self.depth;
-            if row.count.is_some() && is_open {
-                let folder = folders.last().expect("just looked at");
-                let prefix = [&folder.prefix[..], &row.entry].concat();
-                let margin = format!("{}{below}", folder.margin);
+            let expands = self.depth <= 0 || (directories.len() as i64) < self.depth;
+            if row.count.is_some() && expands {
+                let directory = directories.last().expect("just looked at");
+                let prefix = [&directory.prefix[..], &row.entry].concat();
+                let indent = format!("{}{child_indent}", directory.indent);
                 let opened = self
-                    .open(&session.client, prefix, margin, &mut revision)
+                    .read_directory(&session.client, prefix, indent, &mut revision)
                     .await;
-                folders.push(opened.map_err(failed)?);
+                directories.push(opened.map_err(failed)?);
             }
         }
         Ok(())
     }
 
     /// Reads as much of a folder as is shown of it.
-    async fn open(
+    async fn read_directory(
         &self,
         client: &Client,
         prefix: Vec<u8>,
-        margin: String,
+        indent: String,
         revision: &mut i64,
-    ) -> Result<Open, ClientError> {
+    ) -> Result<OpenDirectory, ClientError> {
         let limit = usize::try_from(self.limit).unwrap_or_default();
         let separator = self.separator.as_bytes();
-        let mut wanted = Wanted {
+        let mut request = ListRequest {
             prefix: prefix.clone(),
             separator: separator.to_vec(),
             revision: *revision,
-            ..Wanted::default()
+            ..ListRequest::default()
         };
         let mut entries: Vec<Vec<u8>> = Vec::new();
         let has_more = loop {
-            let listed = list(client, &wanted).await?;
-            wanted.revision = listed.revision;
-            entries.extend(listed.entries);
-            if !listed.has_more || (limit > 0 && entries.len() > limit) {
-                break listed.has_more;
+            let listing = list(client, &request).await?;
+            request.revision = listing.revision;
+            entries.extend(listing.entries);
+            if !listing.has_more || (limit > 0 && entries.len() > limit) {
+                break listing.has_more;
             }
-            wanted.after = entries.last().cloned();
+            request.after = entries.last().cloned();
         };
         // The whole tree is of one moment.
-        *revision = wanted.revision;
+        *revision = request.revision;
         let total = entries.len();
         if limit > 0 {
             entries.truncate(limit);
         }
-        let hidden = match total - entries.len() {
-            _ if has_more => Some(Hidden::Unread),
+        let omitted = match total - entries.len() {
+            _ if has_more => Some(Omitted::Unknown),
             0 => None,
-            count => Some(Hidden::Some(count)),
+            count => Some(Omitted::Count(count)),
         };
-        let is_folder = |entry: &Vec<u8>| entry.ends_with(separator);
-        let folders = entries.iter().filter(|entry| is_folder(entry));
-        let folders: Vec<Vec<u8>> = folders.map(|entry| [&prefix[..], entry].concat()).collect();
-        let mut counts = counts(client, &folders, *revision).await?.into_iter();
+        let is_directory = |entry: &Vec<u8>| entry.ends_with(separator);
+        let directories = entries.iter().filter(|entry| is_directory(entry));
+        let directories: Vec<Vec<u8>> = directories
+            .map(|entry| [&prefix[..], entry].concat())
+            .collect();
+        let mut counts = counts(client, &directories, *revision).await?.into_iter();
         let rows = entries.into_iter().map(|entry| Row {
-            count: is_folder(&entry).then(|| counts.next().unwrap_or_default()),
+            count: is_directory(&entry).then(|| counts.next().unwrap_or_default()),
             entry,
         });
         let rows: Vec<Row> = rows.collect();
-        Ok(Open {
+        Ok(OpenDirectory {
             prefix,
-            margin,
+            indent,
             rows: rows.into_iter(),
-            hidden,
+            omitted,
         })
     }
 }
 
 /// Bytes as a terminal may show them: anything that could steer it is escaped, in quotes.
-fn shown(bytes: &[u8], empty: &[u8]) -> String {
+fn escape_for_terminal(bytes: &[u8], empty: &[u8]) -> String {
     let bytes = if bytes.is_empty() { empty } else { bytes };
     let quoted = quote(bytes);
     match std::str::from_utf8(bytes) {

@@ -6,10 +6,10 @@ use clap::Args;
 use quorate_net::tls::{ServerTls, TlsInfo};
 use tokio::net::TcpListener;
 
-use super::tenure::Ending;
-use crate::console::{About, Access, Console};
+use super::lease_session::ShutdownSignal;
+use crate::console::{About, Console, ListenOptions};
 use crate::failure::{Exit, Failure};
-use crate::globals::{Context, Patience};
+use crate::globals::{CallTimeout, Context};
 
 /// Flags of `ui`.
 #[derive(Debug, Args)]
@@ -47,8 +47,8 @@ impl Ui {
             ))
         })?;
         let tls = self.tls(address.ip())?;
-        let mut ending = Ending::new()?;
-        let session = context.open(Patience::Endless).await?;
+        let mut shutdown = ShutdownSignal::new()?;
+        let session = context.open(CallTimeout::Unlimited).await?;
         let about = About {
             version: env!("CARGO_PKG_VERSION"),
             endpoints: session
@@ -68,7 +68,7 @@ impl Ui {
             )
         })?;
         let address = listener.local_addr()?;
-        let access = Access {
+        let access = ListenOptions {
             tls,
             is_loopback: address.ip().is_loopback(),
             names: self.listen_name,
@@ -79,15 +79,15 @@ impl Ui {
         } else {
             "http"
         };
-        let place = format!("{scheme}://{address}/{}/", console.token());
-        crate::output::write(format!("{place}\n").as_bytes())?;
-        crate::failure::complain(
+        let url = format!("{scheme}://{address}/{}/", console.token());
+        crate::output::write(format!("{url}\n").as_bytes())?;
+        crate::failure::print_stderr(
             "Open this URL in a browser. Anyone who has the URL can use the console. Press Ctrl-C \
              to stop.",
         );
         tokio::select! {
             () = console.serve(listener, access.tls) => {}
-            () = ending.asked() => {}
+            () = shutdown.recv() => {}
         }
         Ok(())
     }
@@ -98,9 +98,9 @@ impl Ui {
             if address.is_loopback() {
                 return Ok(None);
             }
-            let words =
+            let message =
                 "listening on a non-loopback address requires --listen-cert and --listen-key";
-            return Err(Failure::arguments(words));
+            return Err(Failure::arguments(message));
         }
         let info = TlsInfo {
             cert_file: self.listen_cert.clone(),
@@ -108,6 +108,6 @@ impl Ui {
             ..TlsInfo::default()
         };
         let tls = ServerTls::new(&info).map_err(Failure::arguments)?;
-        Ok(Some(tls.offering(&["http/1.1"])))
+        Ok(Some(tls.with_alpn_protocols(&["http/1.1"])))
     }
 }

@@ -7,10 +7,10 @@ use quorate_etcd_cli::go::number::parse_bool;
 use quorate_proto::authpb::UserAddOptions;
 use quorate_proto::etcdserverpb as pb;
 
-use super::{role, text};
+use super::{lossy_string, role};
 use crate::failure::Failure;
-use crate::globals::{Context, Patience, Session};
-use crate::output::{self, Answer};
+use crate::globals::{CallTimeout, Context, Session};
+use crate::output::{self, Output};
 use crate::password;
 
 /// `user`.
@@ -97,7 +97,7 @@ impl User {
 /// The one user that a command is about.
 fn one_user(args: &[OsString], command: &str) -> Result<String, Failure> {
     match args {
-        [name] => Ok(text(name)),
+        [name] => Ok(lossy_string(name)),
         _ => Err(Failure::arguments(format!(
             "user {command} command requires user name as its argument"
         ))),
@@ -106,7 +106,7 @@ fn one_user(args: &[OsString], command: &str) -> Result<String, Failure> {
 
 fn user_and_role(args: &[OsString], command: &str) -> Result<(String, String), Failure> {
     match args {
-        [user, role] => Ok((text(user), text(role))),
+        [user, role] => Ok((lossy_string(user), lossy_string(role))),
         _ => Err(Failure::arguments(format!(
             "user {command} requires user name and role name as its argument"
         ))),
@@ -116,12 +116,12 @@ fn user_and_role(args: &[OsString], command: &str) -> Result<(String, String), F
 impl Add {
     async fn run(self, context: &Context) -> Result<(), Failure> {
         let argument = one_user(&self.args, "add")?;
-        let session = context.open(Patience::Endless).await?;
+        let session = context.open(CallTimeout::Unlimited).await?;
         let request = self.request(argument)?;
-        let words = format!("User {} created", request.name);
-        let answer = session.client.user_add(request).await;
-        let response = answer.map_err(|error| Failure::call(&error))?;
-        done(&session, &words, &response.header)
+        let message = format!("User {} created", request.name);
+        let result = session.client.user_add(request).await;
+        let response = result.map_err(|error| Failure::rpc(&error))?;
+        print_confirmation(&session, &message, &response.header)
     }
 
     /// The password comes from the flag, from the argument after a colon, from a terminal, or from stdin.
@@ -136,7 +136,7 @@ impl Add {
             }
             (name.to_string(), password.to_string())
         } else {
-            let password = password::new_of(&argument, self.interactive)?;
+            let password = password::read_new(&argument, self.interactive)?;
             (argument, password)
         };
         Ok(pb::AuthUserAddRequest {
@@ -150,34 +150,36 @@ impl Add {
     }
 }
 
-fn done(
+fn print_confirmation(
     session: &Session,
-    words: &str,
+    message: &str,
     header: &Option<pb::ResponseHeader>,
 ) -> Result<(), Failure> {
-    session.printer.print(Answer::Done { words, header })
+    session
+        .printer
+        .print(Output::Confirmation { message, header })
 }
 
 async fn delete(context: &Context, args: &[OsString]) -> Result<(), Failure> {
     let name = one_user(args, "delete")?;
-    let session = context.open(Patience::Endless).await?;
-    let words = format!("User {name} deleted");
-    let answer = session
+    let session = context.open(CallTimeout::Unlimited).await?;
+    let message = format!("User {name} deleted");
+    let result = session
         .client
         .user_delete(pb::AuthUserDeleteRequest { name })
         .await;
-    let response = answer.map_err(|error| Failure::call(&error))?;
-    done(&session, &words, &response.header)
+    let response = result.map_err(|error| Failure::rpc(&error))?;
+    print_confirmation(&session, &message, &response.header)
 }
 
 async fn get(context: &Context, args: &[OsString], detail: bool) -> Result<(), Failure> {
     let name = one_user(args, "get")?;
-    let session = context.open(Patience::Endless).await?;
+    let session = context.open(CallTimeout::Unlimited).await?;
     let request = pb::AuthUserGetRequest { name: name.clone() };
-    let answer = session.client.user_get(request).await;
-    let response = answer.map_err(|error| Failure::call(&error))?;
+    let result = session.client.user_get(request).await;
+    let response = result.map_err(|error| Failure::rpc(&error))?;
     if !detail {
-        return session.printer.print(Answer::User(&name, &response));
+        return session.printer.print(Output::User(&name, &response));
     }
     output::write(format!("User: {name}\n").as_bytes())?;
     for name in response.roles {
@@ -193,42 +195,42 @@ async fn list(context: &Context, args: &[OsString]) -> Result<(), Failure> {
             "user list command requires no arguments",
         ));
     }
-    let session = context.open(Patience::Endless).await?;
-    let answer = session.client.user_list(pb::AuthUserListRequest {}).await;
-    let response = answer.map_err(|error| Failure::call(&error))?;
-    session.printer.print(Answer::Users(&response))
+    let session = context.open(CallTimeout::Unlimited).await?;
+    let result = session.client.user_list(pb::AuthUserListRequest {}).await;
+    let response = result.map_err(|error| Failure::rpc(&error))?;
+    session.printer.print(Output::Users(&response))
 }
 
 async fn passwd(context: &Context, args: &[OsString], interactive: bool) -> Result<(), Failure> {
     let name = one_user(args, "passwd")?;
-    let password = password::new_of(&name, interactive)?;
-    let session = context.open(Patience::Endless).await?;
+    let password = password::read_new(&name, interactive)?;
+    let session = context.open(CallTimeout::Unlimited).await?;
     let request = pb::AuthUserChangePasswordRequest {
         name,
         password,
         ..pb::AuthUserChangePasswordRequest::default()
     };
-    let answer = session.client.user_change_password(request).await;
-    let response = answer.map_err(|error| Failure::call(&error))?;
-    done(&session, "Password updated", &response.header)
+    let result = session.client.user_change_password(request).await;
+    let response = result.map_err(|error| Failure::rpc(&error))?;
+    print_confirmation(&session, "Password updated", &response.header)
 }
 
 async fn grant_role(context: &Context, args: &[OsString]) -> Result<(), Failure> {
     let (user, role) = user_and_role(args, "grant command")?;
-    let session = context.open(Patience::Endless).await?;
-    let words = format!("Role {role} is granted to user {user}");
+    let session = context.open(CallTimeout::Unlimited).await?;
+    let message = format!("Role {role} is granted to user {user}");
     let request = pb::AuthUserGrantRoleRequest { user, role };
-    let answer = session.client.user_grant_role(request).await;
-    let response = answer.map_err(|error| Failure::call(&error))?;
-    done(&session, &words, &response.header)
+    let result = session.client.user_grant_role(request).await;
+    let response = result.map_err(|error| Failure::rpc(&error))?;
+    print_confirmation(&session, &message, &response.header)
 }
 
 async fn revoke_role(context: &Context, args: &[OsString]) -> Result<(), Failure> {
     let (name, role) = user_and_role(args, "revoke-role")?;
-    let session = context.open(Patience::Endless).await?;
-    let words = format!("Role {role} is revoked from user {name}");
+    let session = context.open(CallTimeout::Unlimited).await?;
+    let message = format!("Role {role} is revoked from user {name}");
     let request = pb::AuthUserRevokeRoleRequest { name, role };
-    let answer = session.client.user_revoke_role(request).await;
-    let response = answer.map_err(|error| Failure::call(&error))?;
-    done(&session, &words, &response.header)
+    let result = session.client.user_revoke_role(request).await;
+    let response = result.map_err(|error| Failure::rpc(&error))?;
+    print_confirmation(&session, &message, &response.header)
 }

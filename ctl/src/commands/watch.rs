@@ -14,10 +14,10 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::Event;
 use tokio::sync::mpsc;
 
-use crate::cobra::{as_cobra, explain};
-use crate::failure::{Exit, Failure, complain, describe};
-use crate::globals::{Context, Patience, go_int};
-use crate::output::{Answer, Printer};
+use crate::cobra::{as_cobra, format_usage_error};
+use crate::failure::{Exit, Failure, describe_error, print_stderr};
+use crate::globals::{CallTimeout, Context, parse_int_flag};
+use crate::output::{Output, Printer};
 use crate::range::prefix_range;
 use crate::words::split_words;
 
@@ -40,7 +40,7 @@ pub(crate) struct Watch {
     #[arg(long)]
     prefix: bool,
     /// Revision to start watching
-    #[arg(long, default_value = "0", value_parser = go_int)]
+    #[arg(long, default_value = "0", value_parser = parse_int_flag)]
     rev: i64,
     /// get the previous key-value pair before the event happens
     #[arg(long)]
@@ -76,18 +76,18 @@ impl Watch {
             .is_some_and(|last| last == "--");
         let args = self.positional(ends_with_separator, &environment)?;
         let known = [KEY_VARIABLE, END_VARIABLE];
-        let session = context.open_with(Patience::Endless, &known).await?;
+        let session = context.open_with(CallTimeout::Unlimited, &known).await?;
         let watcher = self.watcher(args).map_err(Failure::arguments)?;
 
         let mut watches = session.client.watches();
         watches.add(watcher.request).await;
         loop {
-            let (_, response) = next(&mut watches).await;
+            let (_, response) = next_response(&mut watches).await;
             print(&session.printer, &response)?;
             run_for_events(&watcher.exec, &response).await?;
             if response.canceled {
-                let words = "watch is canceled by the server";
-                return Err(Failure::new(Exit::Interrupted, words));
+                let message = "watch is canceled by the server";
+                return Err(Failure::new(Exit::Interrupted, message));
             }
         }
     }
@@ -99,8 +99,8 @@ impl Watch {
         environment: &Environment,
     ) -> Result<Vec<Vec<u8>>, Failure> {
         if ends_with_separator {
-            let words = "bad number of arguments (found separator --, but no commands)";
-            return Err(Failure::arguments(words));
+            let message = "bad number of arguments (found separator --, but no commands)";
+            return Err(Failure::arguments(message));
         }
         let args: Vec<Vec<u8>> = self
             .args
@@ -111,8 +111,8 @@ impl Watch {
             return Ok(args);
         }
         if !args.is_empty() {
-            let words = "bad number of arguments (found conflicting environment key)";
-            return Err(Failure::arguments(words));
+            let message = "bad number of arguments (found conflicting environment key)";
+            return Err(Failure::arguments(message));
         }
         let mut args = vec![environment.key.clone()];
         if !environment.range_end.is_empty() {
@@ -171,16 +171,22 @@ impl Environment {
 }
 
 /// The next response; a stream that is over for good ends as a canceled watch does.
-async fn next(watches: &mut Watches<'_>) -> (Vec<usize>, pb::WatchResponse) {
+async fn next_response(watches: &mut Watches<'_>) -> (Vec<usize>, pb::WatchResponse) {
     match watches.next().await {
         Ok((numbers, response)) => {
             if response.canceled {
-                complain(format_args!("watch was canceled ({})", reason(&response)));
+                print_stderr(format_args!(
+                    "watch was canceled ({})",
+                    cancel_reason(&response)
+                ));
             }
             (numbers, response)
         }
         Err(error) => {
-            complain(format_args!("watch was canceled ({})", describe(&error)));
+            print_stderr(format_args!(
+                "watch was canceled ({})",
+                describe_error(&error)
+            ));
             let response = pb::WatchResponse {
                 header: Some(pb::ResponseHeader::default()),
                 canceled: true,
@@ -191,7 +197,7 @@ async fn next(watches: &mut Watches<'_>) -> (Vec<usize>, pb::WatchResponse) {
     }
 }
 
-fn reason(response: &pb::WatchResponse) -> String {
+fn cancel_reason(response: &pb::WatchResponse) -> String {
     if response.compact_revision != 0 {
         return "etcdserver: mvcc: required revision has been compacted".to_string();
     }
@@ -201,7 +207,7 @@ fn reason(response: &pb::WatchResponse) -> String {
     if response.cancel_reason.starts_with("rpc error: ") {
         return response.cancel_reason.clone();
     }
-    describe(&ClientError::from(tonic::Status::failed_precondition(
+    describe_error(&ClientError::from(tonic::Status::failed_precondition(
         &response.cancel_reason,
     )))
 }
@@ -216,7 +222,7 @@ fn print(printer: &Printer, response: &pb::WatchResponse) -> Result<(), Failure>
     if is_progress {
         crate::output::write(format!("progress notify: {revision}\n").as_bytes())?;
     }
-    printer.print(Answer::Watch(response))
+    printer.print(Output::Watch(response))
 }
 
 /// Runs the command once for each event, in order.
@@ -226,23 +232,25 @@ async fn run_for_events(exec: &[OsString], response: &pb::WatchResponse) -> Resu
     };
     let revision = response.header.map_or(0, |header| header.revision);
     for event in &response.events {
-        let status = command(program, arguments, revision, event).status().await;
-        let Some(trouble) = trouble(program, &status) else {
+        let status = event_command(program, arguments, revision, event)
+            .status()
+            .await;
+        let Some(failure) = describe_exit(program, &status) else {
             continue;
         };
         let words: Vec<String> = exec.iter().map(|word| quote(word.as_bytes())).collect();
-        let words = format!("command [{}] error ({trouble})\n", words.join(" "));
-        return Err(Failure::said(Exit::General, words));
+        let words = format!("command [{}] error ({failure})\n", words.join(" "));
+        return Err(Failure::raw(Exit::General, words));
     }
     Ok(())
 }
 
 /// How a program that was run did not end well, in Go's words.
-pub(super) fn trouble(
+pub(super) fn describe_exit(
     program: &OsString,
-    ended: &std::io::Result<std::process::ExitStatus>,
+    exit_status: &std::io::Result<std::process::ExitStatus>,
 ) -> Option<String> {
-    Some(match ended {
+    Some(match exit_status {
         Ok(status) if status.success() => return None,
         Ok(status) => match (status.code(), status.signal()) {
             (Some(code), _) => format!("exit status {code}"),
@@ -256,7 +264,7 @@ pub(super) fn trouble(
     })
 }
 
-fn command(
+fn event_command(
     program: &OsString,
     arguments: &[OsString],
     revision: i64,
@@ -279,14 +287,14 @@ fn command(
 /// Lines from stdin and events from the server, until there are no more lines.
 async fn interactive(context: &Context, environment: &Environment) -> Result<(), Failure> {
     let known = [KEY_VARIABLE, END_VARIABLE];
-    let session = context.open_with(Patience::Endless, &known).await?;
+    let session = context.open_with(CallTimeout::Unlimited, &known).await?;
     let mut watches = session.client.watches();
     let mut execs: Vec<Vec<OsString>> = Vec::new();
     let mut lines = stdin_lines();
     loop {
         let line = tokio::select! {
             line = lines.recv() => line,
-            (numbers, response) = next(&mut watches), if watches.has_watchers() => {
+            (numbers, response) = next_response(&mut watches), if watches.has_watchers() => {
                 for number in numbers {
                     print(&session.printer, &response)?;
                     run_for_events(&execs[number], &response).await?;
@@ -299,14 +307,14 @@ async fn interactive(context: &Context, environment: &Environment) -> Result<(),
             return Err(Failure::new(Exit::Input, words));
         };
         let words = split_words(&line)?;
-        let shown = String::from_utf8_lossy(&line);
+        let line_text = String::from_utf8_lossy(&line);
         match words.first().map(Vec::as_slice) {
-            None => complain(format_args!(
-                "Invalid command: {shown} (watch and progress supported)"
+            None => print_stderr(format_args!(
+                "Invalid command: {line_text} (watch and progress supported)"
             )),
             Some(b"watch") if words.len() < 2 && environment.key.is_empty() => {
-                complain(format_args!(
-                    "Invalid command {shown} (command type or key is not provided)"
+                print_stderr(format_args!(
+                    "Invalid command {line_text} (command type or key is not provided)"
                 ));
             }
             Some(b"watch") => match parse_line(words, environment)? {
@@ -315,10 +323,12 @@ async fn interactive(context: &Context, environment: &Environment) -> Result<(),
                     assert_eq!(number, execs.len(), "watchers are numbered in order");
                     execs.push(watcher.exec);
                 }
-                Err(reason) => complain(format_args!("Invalid command {shown} ({reason})")),
+                Err(reason) => print_stderr(format_args!("Invalid command {line_text} ({reason})")),
             },
             Some(b"progress") => watches.request_progress().await,
-            Some(_) => complain(format_args!("Invalid command {shown} (only support watch)")),
+            Some(_) => print_stderr(format_args!(
+                "Invalid command {line_text} (only support watch)"
+            )),
         }
     }
 }
@@ -334,7 +344,7 @@ fn parse_line(
     let parsed = command
         .try_get_matches_from(words)
         .and_then(|matches| Watch::from_arg_matches(&matches));
-    let watch = parsed.map_err(|error| Failure::arguments(explain(&error)))?;
+    let watch = parsed.map_err(|error| Failure::arguments(format_usage_error(&error)))?;
     let args = watch.positional(ends_with_separator, environment)?;
     if args.is_empty() && watch.exec.is_empty() {
         return Err(Failure::arguments(BAD_COUNT));

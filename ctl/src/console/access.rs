@@ -6,11 +6,11 @@ use quorate_proto::etcdserverpb as pb;
 use serde::Serialize;
 
 use super::octets::Octets;
-use super::reply::Refusal;
+use super::response::ApiError;
 
 /// Users, roles and their permissions.
 #[derive(Debug, Default, Serialize)]
-pub(crate) struct Access {
+pub(crate) struct AuthOverview {
     enabled: bool,
     /// Only what concerns this user, who may not see the others.
     partial: bool,
@@ -40,10 +40,13 @@ struct Permission {
 }
 
 /// Reads all users and roles, or those of the caller if that is all that the caller may see.
-pub(crate) async fn access(client: &Client, caller: Option<&str>) -> Result<Access, Refusal> {
-    let mut access = Access::default();
+pub(crate) async fn auth_overview(
+    client: &Client,
+    caller: Option<&str>,
+) -> Result<AuthOverview, ApiError> {
+    let mut overview = AuthOverview::default();
     let status = client.auth_status(pb::AuthStatusRequest {}).await;
-    access.enabled = status.is_ok_and(|status| status.enabled);
+    overview.enabled = status.is_ok_and(|status| status.enabled);
     let (users, roles) = match client.user_list(pb::AuthUserListRequest {}).await {
         Ok(users) => {
             let roles = client.role_list(pb::AuthRoleListRequest {}).await?;
@@ -53,8 +56,8 @@ pub(crate) async fn access(client: &Client, caller: Option<&str>) -> Result<Acce
             let Some(caller) = caller else {
                 return Err(error.into());
             };
-            access.partial = true;
-            access.enabled = true;
+            overview.partial = true;
+            overview.enabled = true;
             (vec![caller.to_owned()], Vec::new())
         }
     };
@@ -62,10 +65,10 @@ pub(crate) async fn access(client: &Client, caller: Option<&str>) -> Result<Acce
     for name in users {
         let request = pb::AuthUserGetRequest { name: name.clone() };
         let roles = client.user_get(request).await?.roles;
-        if access.partial {
+        if overview.partial {
             names.clone_from(&roles);
         }
-        access.users.push(User { name, roles });
+        overview.users.push(User { name, roles });
     }
     for name in names {
         let request = pb::AuthRoleGetRequest { role: name.clone() };
@@ -77,7 +80,7 @@ pub(crate) async fn access(client: &Client, caller: Option<&str>) -> Result<Acce
             end: permission.range_end[..].into(),
         });
         let permissions = permissions.collect();
-        access.roles.push(Role { name, permissions });
+        overview.roles.push(Role { name, permissions });
     }
-    Ok(access)
+    Ok(overview)
 }

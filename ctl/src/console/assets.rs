@@ -2,7 +2,7 @@
 
 use hyper::Response;
 
-use super::reply::{Body, typed, whole};
+use super::response::{Body, full_body, with_content_type};
 
 macro_rules! scripts {
     ($($name:literal)*) => {
@@ -13,7 +13,7 @@ macro_rules! scripts {
 /// Path, type and content.
 type Asset = (&'static str, &'static str, &'static [u8]);
 
-const PAGES: &[Asset] = &[
+const STATIC_FILES: &[Asset] = &[
     (
         "",
         "text/html; charset=utf-8",
@@ -61,9 +61,9 @@ const SCRIPTS: &[Asset] = scripts! {
 
 /// What lies at a path.
 pub(super) fn find(path: &str) -> Option<Response<Body>> {
-    let mut assets = PAGES.iter().chain(SCRIPTS);
-    let (_, kind, content) = assets.find(|(name, ..)| *name == path)?;
-    Some(typed(kind, whole(*content)))
+    let mut assets = STATIC_FILES.iter().chain(SCRIPTS);
+    let (_, content_type, content) = assets.find(|(name, ..)| *name == path)?;
+    Some(with_content_type(content_type, full_body(*content)))
 }
 
 #[cfg(test)]
@@ -72,8 +72,8 @@ mod tests {
 
     #[test]
     fn every_script_is_in_the_binary() {
-        let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/src/console/page/js");
-        let files = std::fs::read_dir(folder).expect("the scripts' folder");
+        let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/src/console/page/js");
+        let files = std::fs::read_dir(directory).expect("the scripts' folder");
         let names = files.map(|file| file.expect("a file").file_name().into_string());
         let mut names: Vec<String> = names.map(|name| name.expect("UTF-8")).collect();
         names.sort();
@@ -84,12 +84,12 @@ mod tests {
     }
 
     #[test]
-    fn the_page_names_every_script() {
-        let (.., page) = PAGES[0];
-        let page = std::str::from_utf8(page).expect("UTF-8");
+    fn index_html_references_every_script() {
+        let (.., html) = STATIC_FILES[0];
+        let html = std::str::from_utf8(html).expect("UTF-8");
         for (path, ..) in SCRIPTS {
             // One that only another script names is loaded later than it could be.
-            assert!(page.contains(&format!("\"{path}\"")), "{path}");
+            assert!(html.contains(&format!("\"{path}\"")), "{path}");
         }
     }
 }

@@ -10,14 +10,14 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use serde::{Deserialize, Serialize};
 
-use super::reply::{Body, Refusal, stream};
+use super::response::{ApiError, Body, stream};
 
 /// A member that does not answer within this time is shown as one that does not.
-const MEMBER_PATIENCE: Duration = Duration::from_secs(2);
+const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Clients of single members, by their id; known from the last look at the cluster.
 #[derive(Debug, Default)]
-pub(crate) struct Members(Mutex<HashMap<u64, Arc<Client>>>);
+pub(crate) struct MemberClients(Mutex<HashMap<u64, Arc<Client>>>);
 
 /// The cluster at one moment.
 #[derive(Debug, Serialize)]
@@ -36,7 +36,7 @@ struct Member {
     is_learner: bool,
     is_leader: bool,
     status: Option<Status>,
-    pulse: Option<Pulse>,
+    pulse: Option<MetricTotals>,
     /// Why there is no status.
     error: String,
 }
@@ -65,7 +65,7 @@ struct Alarm {
 /// Sums from a member's metrics; two of them make a rate.
 #[derive(Debug, Default, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Pulse {
+struct MetricTotals {
     requests: f64,
     failed: f64,
     syncs: f64,
@@ -75,21 +75,24 @@ struct Pulse {
     memory: f64,
 }
 
-impl Members {
+impl MemberClients {
     /// The client of a member.
-    pub(crate) fn client(&self, id: &str) -> Result<Arc<Client>, Refusal> {
+    pub(crate) fn client(&self, id: &str) -> Result<Arc<Client>, ApiError> {
         let number = u64::from_str_radix(id, 16).unwrap_or_default();
         let known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let words = "no connection to this member";
+        let message = "no connection to this member";
         let client = known.get(&number).cloned();
-        client.ok_or_else(|| Refusal::new(StatusCode::BAD_GATEWAY, words))
+        client.ok_or_else(|| ApiError::new(StatusCode::BAD_GATEWAY, message))
     }
 
     /// Asks all members at once. Those that the user named are asked there, others at their own addresses.
-    pub(crate) async fn look(&self, client: &Client) -> Result<Cluster, Refusal> {
+    pub(crate) async fn cluster_status(&self, client: &Client) -> Result<Cluster, ApiError> {
         let list = client.member_list(true).await?;
-        self.find_named(client).await;
-        let members = list.members.iter().map(|member| self.ask(client, member));
+        self.identify_endpoints(client).await;
+        let members = list
+            .members
+            .iter()
+            .map(|member| self.member_status(client, member));
         let mut members = futures_util::future::join_all(members).await;
         members.sort_by(|a, b| a.name.cmp(&b.name));
         let request = pb::AlarmRequest {
@@ -97,7 +100,7 @@ impl Members {
             ..pb::AlarmRequest::default()
         };
         // A user without the right to ask sees the alarms in the members' own words.
-        let alarms = client.alarm(request).await.map(|answer| answer.alarms);
+        let alarms = client.alarm(request).await.map(|response| response.alarms);
         let alarms = alarms.unwrap_or_default().into_iter().map(|alarm| Alarm {
             member: format!("{:x}", alarm.member_id),
             kind: alarm.alarm().as_str_name(),
@@ -110,14 +113,14 @@ impl Members {
     }
 
     /// Finds out which members are at the endpoints that the user named.
-    async fn find_named(&self, client: &Client) {
+    async fn identify_endpoints(&self, client: &Client) {
         let known = self.0.lock().unwrap_or_else(PoisonError::into_inner).len();
         if known >= client.endpoints().len() {
             return;
         }
         let found = client.endpoints().iter().map(async |endpoint| {
             let client = client.with_endpoint(endpoint.clone()).ok()?;
-            let status = tokio::time::timeout(MEMBER_PATIENCE, client.status()).await;
+            let status = tokio::time::timeout(MEMBER_TIMEOUT, client.status()).await;
             let id = status.ok()?.ok()?.header?.member_id;
             Some((id, Arc::new(client)))
         });
@@ -126,32 +129,32 @@ impl Members {
         known.extend(found.into_iter().flatten());
     }
 
-    async fn ask(&self, client: &Client, member: &pb::Member) -> Member {
-        let mut shown = Member {
+    async fn member_status(&self, client: &Client, member: &pb::Member) -> Member {
+        let mut view = Member {
             id: format!("{:x}", member.id),
             name: member.name.clone(),
             urls: member.client_urls.clone(),
             is_learner: member.is_learner,
             ..Member::default()
         };
-        let Some(client) = self.client_of(client, member) else {
-            shown.error = "the member has not published a client URL yet".to_owned();
-            return shown;
+        let Some(client) = self.client_for_member(client, member) else {
+            view.error = "the member has not published a client URL yet".to_owned();
+            return view;
         };
         let both = async { tokio::join!(client.status(), client.metrics()) };
-        match tokio::time::timeout(MEMBER_PATIENCE, both).await {
+        match tokio::time::timeout(MEMBER_TIMEOUT, both).await {
             Ok((Ok(status), metrics)) => {
-                shown.is_leader = status.leader == member.id;
-                shown.status = Some(status.into());
-                shown.pulse = metrics.ok().map(|page| Pulse::read(&page));
+                view.is_leader = status.leader == member.id;
+                view.status = Some(status.into());
+                view.pulse = metrics.ok().map(|body| MetricTotals::parse(&body));
             }
-            Ok((Err(error), _)) => shown.error = error.to_string(),
-            Err(_) => shown.error = "the status request timed out".to_owned(),
+            Ok((Err(error), _)) => view.error = error.to_string(),
+            Err(_) => view.error = "the status request timed out".to_owned(),
         }
-        shown
+        view
     }
 
-    fn client_of(&self, client: &Client, member: &pb::Member) -> Option<Arc<Client>> {
+    fn client_for_member(&self, client: &Client, member: &pb::Member) -> Option<Arc<Client>> {
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(client) = known.get(&member.id) {
             return Some(Arc::clone(client));
@@ -179,30 +182,30 @@ impl From<pb::StatusResponse> for Status {
     }
 }
 
-impl Pulse {
+impl MetricTotals {
     /// Adds up the lines of a page of metrics that count here.
-    fn read(page: &str) -> Self {
-        let mut pulse = Self::default();
-        for line in page.lines() {
+    fn parse(metrics: &str) -> Self {
+        let mut totals = Self::default();
+        for line in metrics.lines() {
             let Some((series, value)) = line.rsplit_once(' ') else {
                 continue;
             };
             let name = series.split('{').next().unwrap_or_default();
             let sum = match name {
                 "grpc_server_handled_total" if series.contains(r#"grpc_code="OK""#) => {
-                    &mut pulse.requests
+                    &mut totals.requests
                 }
-                "grpc_server_handled_total" => &mut pulse.failed,
-                "etcd_disk_wal_fsync_duration_seconds_count" => &mut pulse.syncs,
-                "etcd_disk_wal_fsync_duration_seconds_sum" => &mut pulse.sync_seconds,
-                "etcd_disk_backend_commit_duration_seconds_count" => &mut pulse.commits,
-                "etcd_disk_backend_commit_duration_seconds_sum" => &mut pulse.commit_seconds,
-                "process_resident_memory_bytes" => &mut pulse.memory,
+                "grpc_server_handled_total" => &mut totals.failed,
+                "etcd_disk_wal_fsync_duration_seconds_count" => &mut totals.syncs,
+                "etcd_disk_wal_fsync_duration_seconds_sum" => &mut totals.sync_seconds,
+                "etcd_disk_backend_commit_duration_seconds_count" => &mut totals.commits,
+                "etcd_disk_backend_commit_duration_seconds_sum" => &mut totals.commit_seconds,
+                "process_resident_memory_bytes" => &mut totals.memory,
                 _ => continue,
             };
             *sum += value.parse::<f64>().unwrap_or_default();
         }
-        pulse
+        totals
     }
 }
 
@@ -223,10 +226,10 @@ pub(crate) enum Maintenance {
 /// Does it, and waits until it is done.
 pub(crate) async fn maintain(
     client: &Client,
-    members: &Members,
-    work: Maintenance,
-) -> Result<(), Refusal> {
-    match work {
+    members: &MemberClients,
+    operation: Maintenance,
+) -> Result<(), ApiError> {
+    match operation {
         Maintenance::Compact { revision } => {
             let request = pb::CompactionRequest {
                 revision,
@@ -239,7 +242,7 @@ pub(crate) async fn maintain(
         }
         Maintenance::Lead { member } => {
             let target = u64::from_str_radix(&member, 16);
-            let target = target.map_err(|_| Refusal::request("no such member"))?;
+            let target = target.map_err(|_| ApiError::bad_request("no such member"))?;
             let leader = format!("{:x}", client.status().await?.leader);
             members.client(&leader)?.move_leader(target).await?;
         }
@@ -263,17 +266,17 @@ pub(crate) async fn maintain(
 /// A member's state as a file: breaks off if the member does, so that no part is taken for the whole.
 pub(crate) async fn snapshot(client: Arc<Client>) -> Result<Body, ClientError> {
     let mut blobs = client.snapshot().await?;
-    let (parts, body) = stream();
+    let (sender, body) = stream();
     tokio::spawn(async move {
         loop {
             match blobs.message().await {
                 Ok(Some(message)) => {
-                    if parts.send(message.blob).await.is_err() {
+                    if sender.send(message.blob).await.is_err() {
                         return;
                     }
                 }
                 Ok(None) => return,
-                Err(status) => return parts.fail(status).await,
+                Err(status) => return sender.abort(status).await,
             }
         }
     });
@@ -285,8 +288,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn metrics_are_added_up() {
-        let page = r#"
+    fn metrics_are_summed_across_labels() {
+        let metrics = r#"
 # TYPE grpc_server_handled_total counter
 grpc_server_handled_total{grpc_code="OK",grpc_method="Put"} 3
 grpc_server_handled_total{grpc_code="OK",grpc_method="Range"} 4
@@ -295,14 +298,14 @@ etcd_disk_wal_fsync_duration_seconds_sum 0.5
 etcd_disk_wal_fsync_duration_seconds_count 10
 process_resident_memory_bytes 1.5e+07
 "#;
-        let expected = Pulse {
+        let expected = MetricTotals {
             requests: 7.0,
             failed: 2.0,
             syncs: 10.0,
             sync_seconds: 0.5,
             memory: 1.5e7,
-            ..Pulse::default()
+            ..MetricTotals::default()
         };
-        assert_eq!(Pulse::read(page), expected);
+        assert_eq!(MetricTotals::parse(metrics), expected);
     }
 }

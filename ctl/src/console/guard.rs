@@ -11,13 +11,13 @@ use hyper::header::{self, HeaderMap, HeaderName, HeaderValue};
 use hyper::http::uri::Authority;
 use hyper::{Response, StatusCode};
 
-use super::reply::{Body, Refusal};
+use super::response::{ApiError, Body};
 
 /// Random bytes of a token.
 const TOKEN_BYTES: usize = 24;
 
 /// Only what the console itself serves is loaded, shown and asked; no other page may put it into a frame.
-const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
+const CONTENT_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
      base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'";
 
 /// The rules for requests.
@@ -50,12 +50,16 @@ impl Guard {
     }
 
     /// The path behind the token, if the request may be answered.
-    pub(crate) fn admit<'p>(&self, path: &'p str, headers: &HeaderMap) -> Result<&'p str, Refusal> {
-        let refuse = |words: &str| Refusal::new(StatusCode::FORBIDDEN, words);
+    pub(crate) fn authorize<'p>(
+        &self,
+        path: &'p str,
+        headers: &HeaderMap,
+    ) -> Result<&'p str, ApiError> {
+        let forbidden = |message: &str| ApiError::new(StatusCode::FORBIDDEN, message);
         let text = |name: HeaderName| headers.get(name).map(HeaderValue::to_str).transpose();
         let host = text(header::HOST).ok().flatten().unwrap_or_default();
-        if !self.is_own(host) {
-            return Err(refuse(
+        if !self.is_allowed_host(host) {
+            return Err(forbidden(
                 "the Host header does not match the console's address or a --listen-name",
             ));
         }
@@ -63,18 +67,18 @@ impl Guard {
         match text(header::ORIGIN) {
             Ok(None) => {}
             Ok(Some(origin)) if origin == format!("{scheme}://{host}") => {}
-            _ => return Err(refuse("cross-origin requests are not allowed")),
+            _ => return Err(forbidden("cross-origin requests are not allowed")),
         }
         let (token, rest) = path[1.min(path.len())..]
             .split_once('/')
             .unwrap_or_default();
-        let is_right = verify_slices_are_equal(token.as_bytes(), self.token.as_bytes());
-        is_right.map(|()| rest).map_err(|_| {
-            refuse("missing or invalid token: use the full URL that quoratectl ui printed")
+        let token_check = verify_slices_are_equal(token.as_bytes(), self.token.as_bytes());
+        token_check.map(|()| rest).map_err(|_| {
+            forbidden("missing or invalid token: use the full URL that quoratectl ui printed")
         })
     }
 
-    fn is_own(&self, host: &str) -> bool {
+    fn is_allowed_host(&self, host: &str) -> bool {
         let Ok(authority) = host.parse::<Authority>() else {
             return false;
         };
@@ -83,16 +87,16 @@ impl Guard {
         match address.parse::<IpAddr>() {
             // A number cannot be made to lead elsewhere.
             Ok(address) => address.is_loopback() || !self.is_loopback,
-            Err(_) => name == "localhost" || self.names.iter().any(|own| own == name),
+            Err(_) => name == "localhost" || self.names.iter().any(|allowed| allowed == name),
         }
     }
 }
 
 /// Adds what browsers are to hold to.
-pub(crate) fn protect(response: &mut Response<Body>) {
+pub(crate) fn add_security_headers(response: &mut Response<Body>) {
     let headers = response.headers_mut();
     for (name, value) in [
-        (header::CONTENT_SECURITY_POLICY, POLICY),
+        (header::CONTENT_SECURITY_POLICY, CONTENT_POLICY),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (header::X_FRAME_OPTIONS, "DENY"),
         // The address has the token.
@@ -109,21 +113,28 @@ pub(crate) fn protect(response: &mut Response<Body>) {
 mod tests {
     use super::*;
 
-    fn admit(guard: &Guard, path: &str, headers: &[(HeaderName, &str)]) -> Result<String, String> {
+    fn authorize(
+        guard: &Guard,
+        path: &str,
+        headers: &[(HeaderName, &str)],
+    ) -> Result<String, String> {
         let value = |text: &str| HeaderValue::from_str(text).expect("printable");
         let headers = headers
             .iter()
             .map(|(name, text)| (name.clone(), value(text)));
-        let admitted = guard.admit(path, &headers.collect());
-        admitted.map(str::to_owned).map_err(|refusal| refusal.words)
+        let result = guard.authorize(path, &headers.collect());
+        result.map(str::to_owned).map_err(|error| error.message)
     }
 
     #[test]
-    fn only_the_token_opens_the_console() {
+    fn requests_without_the_token_are_rejected() {
         let guard = Guard::new(false, true, Vec::new());
         let host = [(header::HOST, "127.0.0.1:80")];
         let path = format!("/{}/api/about", guard.token());
-        assert_eq!(admit(&guard, &path, &host).expect("admitted"), "api/about");
+        assert_eq!(
+            authorize(&guard, &path, &host).expect("admitted"),
+            "api/about"
+        );
         let another = Guard::new(false, true, Vec::new());
         for path in [
             "",
@@ -132,19 +143,19 @@ mod tests {
             "/api/about",
             &format!("/{}/", another.token()),
         ] {
-            let words = admit(&guard, path, &host).expect_err("refused");
-            assert!(words.contains("token"), "{path}: {words}");
+            let message = authorize(&guard, path, &host).expect_err("refused");
+            assert!(message.contains("token"), "{path}: {message}");
         }
     }
 
     #[test]
-    fn foreign_names_and_pages_are_refused() {
+    fn foreign_hosts_and_origins_are_rejected() {
         let guard = Guard::new(false, true, vec!["box.example".to_owned()]);
         let path = format!("/{}/", guard.token());
-        let asked = |host: &str, origin: Option<&str>| {
+        let request = |host: &str, origin: Option<&str>| {
             let origin = origin.map(|origin| (header::ORIGIN, origin));
             let host = (header::HOST, host);
-            admit(
+            authorize(
                 &guard,
                 &path,
                 &[Some(host), origin]
@@ -154,11 +165,11 @@ mod tests {
             )
         };
         for host in ["127.0.0.1:1", "localhost:1", "[::1]:1", "box.example:1"] {
-            asked(host, None).expect(host);
-            asked(host, Some(&format!("http://{host}"))).expect(host);
-            asked(host, Some("http://evil.example")).expect_err(host);
-            asked(host, Some("null")).expect_err(host);
-            asked(host, Some(&format!("https://{host}"))).expect_err(host);
+            request(host, None).expect(host);
+            request(host, Some(&format!("http://{host}"))).expect(host);
+            request(host, Some("http://evil.example")).expect_err(host);
+            request(host, Some("null")).expect_err(host);
+            request(host, Some(&format!("https://{host}"))).expect_err(host);
         }
         for host in [
             "",
@@ -167,7 +178,7 @@ mod tests {
             "192.0.2.1:1",
             "localhost.evil",
         ] {
-            asked(host, None).expect_err(host);
+            request(host, None).expect_err(host);
         }
     }
 }

@@ -12,21 +12,21 @@ use quorate_proto::mvccpb::{Event, KeyValue};
 use serde::{Deserialize, Serialize};
 
 use super::octets::Octets;
-use super::reply::Refusal;
+use super::response::ApiError;
 
 /// etcd's words for a revision that is gone.
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 /// Versions in one answer.
 const VERSIONS_MAX: usize = 50;
 /// So many revisions are searched for a key's earlier lives without being asked: a server reads all of them.
-const SEARCHED_MAX: i64 = 20_000;
+const SCAN_REVISIONS_MAX: i64 = 20_000;
 /// How often a watch that searches the past is asked how far it is.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A key as it was from one revision on.
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Version {
+pub(crate) struct KeyVersion {
     pub(crate) key: Octets,
     pub(crate) value: Octets,
     pub(crate) created: i64,
@@ -37,7 +37,7 @@ pub(crate) struct Version {
     pub(crate) deleted: bool,
 }
 
-impl From<KeyValue> for Version {
+impl From<KeyValue> for KeyVersion {
     fn from(kv: KeyValue) -> Self {
         Self {
             key: kv.key[..].into(),
@@ -45,14 +45,14 @@ impl From<KeyValue> for Version {
             created: kv.create_revision,
             modified: kv.mod_revision,
             version: kv.version,
-            lease: lease_text(kv.lease),
+            lease: format_lease_id(kv.lease),
             deleted: false,
         }
     }
 }
 
 /// A lease as etcdctl names it; nothing for none.
-pub(crate) fn lease_text(lease: i64) -> String {
+pub(crate) fn format_lease_id(lease: i64) -> String {
     match lease {
         0 => String::new(),
         lease => format!("{lease:016x}"),
@@ -60,35 +60,35 @@ pub(crate) fn lease_text(lease: i64) -> String {
 }
 
 /// Reads such a name.
-pub(crate) fn lease_id(text: &str) -> Result<i64, Refusal> {
+pub(crate) fn parse_lease_id(text: &str) -> Result<i64, ApiError> {
     if text.is_empty() {
         return Ok(0);
     }
     let id = u64::from_str_radix(text, 16);
     id.map(u64::cast_signed)
-        .map_err(|_| Refusal::request("the lease ID must be hexadecimal"))
+        .map_err(|_| ApiError::bad_request("the lease ID must be hexadecimal"))
 }
 
 /// A key and a moment.
 #[derive(Debug, Deserialize)]
-pub(crate) struct Asked {
+pub(crate) struct GetRequest {
     key: Octets,
     revision: i64,
 }
 
 /// What a key holds, if it is there.
 #[derive(Debug, Serialize)]
-pub(crate) struct Held {
+pub(crate) struct GetResponse {
     revision: i64,
-    version: Option<Version>,
+    version: Option<KeyVersion>,
 }
 
 /// Reads a key.
-pub(crate) async fn get(client: &Client, asked: Asked) -> Result<Held, Refusal> {
-    let (revision, kv) = read(client, &asked.key.0, asked.revision).await?;
-    Ok(Held {
+pub(crate) async fn get(client: &Client, request: GetRequest) -> Result<GetResponse, ApiError> {
+    let (revision, kv) = read(client, &request.key.0, request.revision).await?;
+    Ok(GetResponse {
         revision,
-        version: kv.map(Version::from),
+        version: kv.map(KeyVersion::from),
     })
 }
 
@@ -102,9 +102,9 @@ async fn read(
         revision,
         ..pb::RangeRequest::default()
     };
-    let answer = client.range(request).await?;
-    let revision = answer.header.map_or(0, |header| header.revision);
-    Ok((revision, answer.kvs.into_iter().next()))
+    let response = client.range(request).await?;
+    let revision = response.header.map_or(0, |header| header.revision);
+    Ok((revision, response.kvs.into_iter().next()))
 }
 
 /// A new value for a key that was seen.
@@ -122,12 +122,15 @@ pub(crate) struct Change {
 
 /// When a change was made.
 #[derive(Debug, Serialize)]
-pub(crate) struct Changed {
+pub(crate) struct ChangeResponse {
     pub(crate) revision: i64,
 }
 
 /// Makes changes in one transaction, unless somebody else has changed one of the keys.
-pub(crate) async fn change(client: &Client, changes: &[Change]) -> Result<Changed, Refusal> {
+pub(crate) async fn apply_changes(
+    client: &Client,
+    changes: &[Change],
+) -> Result<ChangeResponse, ApiError> {
     let mut request = pb::TxnRequest::default();
     for change in changes {
         let key = bytes::Bytes::copy_from_slice(&change.key.0);
@@ -142,7 +145,7 @@ pub(crate) async fn change(client: &Client, changes: &[Change]) -> Result<Change
                 key,
                 value: value.0.clone().into(),
                 lease: if change.seen == 0 {
-                    lease_id(&change.lease)?
+                    parse_lease_id(&change.lease)?
                 } else {
                     0
                 },
@@ -158,21 +161,21 @@ pub(crate) async fn change(client: &Client, changes: &[Change]) -> Result<Change
             request: Some(operation),
         });
     }
-    let answer = client.txn(request).await?;
-    if !answer.succeeded {
-        return Err(Refusal::conflict(
+    let response = client.txn(request).await?;
+    if !response.succeeded {
+        return Err(ApiError::conflict(
             "write conflict: another client changed a key after it was read; the transaction was \
              not applied",
         ));
     }
-    Ok(Changed {
-        revision: answer.header.map_or(0, |header| header.revision),
+    Ok(ChangeResponse {
+        revision: response.header.map_or(0, |header| header.revision),
     })
 }
 
 /// Which versions of a key are wanted.
 #[derive(Debug, Deserialize)]
-pub(crate) struct Past {
+pub(crate) struct HistoryRequest {
     key: Octets,
     /// Those before this revision; 0 for all.
     before: i64,
@@ -184,7 +187,7 @@ pub(crate) struct Past {
 #[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct History {
-    versions: Vec<Version>,
+    versions: Vec<KeyVersion>,
     /// There are older ones: ask for those before the last one.
     has_more: bool,
     /// So many revisions before the last version were not searched for earlier lives.
@@ -194,14 +197,14 @@ pub(crate) struct History {
 }
 
 /// The versions of a key that are not compacted.
-pub(crate) async fn history(client: &Client, past: Past) -> Result<History, Refusal> {
-    let key = &past.key.0;
+pub(crate) async fn history(client: &Client, request: HistoryRequest) -> Result<History, ApiError> {
+    let key = &request.key.0;
     let mut history = History {
-        oldest: oldest(client, key).await?,
+        oldest: oldest_revision(client, key).await?,
         ..History::default()
     };
     // A version leads to the one before it: the value just before its revision.
-    let mut revision = past.before;
+    let mut revision = request.before;
     loop {
         if revision != 0 {
             revision -= 1;
@@ -209,10 +212,10 @@ pub(crate) async fn history(client: &Client, past: Past) -> Result<History, Refu
                 return Ok(history);
             }
         }
-        let (now, kv) = read(client, key, revision).await?;
+        let (current, kv) = read(client, key, revision).await?;
         let Some(kv) = kv else {
             if revision == 0 {
-                revision = now;
+                revision = current;
             }
             break;
         };
@@ -224,12 +227,12 @@ pub(crate) async fn history(client: &Client, past: Past) -> Result<History, Refu
         }
     }
     // The key was not there at this revision. Only the events tell whether it was before.
-    let between = revision - history.oldest;
-    if between > SEARCHED_MAX && !past.deep {
-        history.unsearched = between;
+    let span = revision - history.oldest;
+    if span > SCAN_REVISIONS_MAX && !request.deep {
+        history.unsearched = span;
         return Ok(history);
     }
-    let mut earlier = events(client, key, history.oldest, revision).await?;
+    let mut earlier = replay_events(client, key, history.oldest, revision).await?;
     if let (_, Some(kv)) = read(client, key, history.oldest).await?
         && kv.mod_revision < history.oldest
     {
@@ -240,29 +243,29 @@ pub(crate) async fn history(client: &Client, past: Past) -> Result<History, Refu
 }
 
 /// The oldest revision that can be read, found by halves.
-pub(crate) async fn oldest(client: &Client, key: &[u8]) -> Result<i64, ClientError> {
+pub(crate) async fn oldest_revision(client: &Client, key: &[u8]) -> Result<i64, ClientError> {
     let (mut readable, _) = read(client, key, 0).await?;
-    let mut gone = 0;
+    let mut compacted = 0;
     // Mostly nothing is compacted, or nearly everything.
     let mut middle = 1;
-    while gone + 1 < readable {
+    while compacted + 1 < readable {
         match read(client, key, middle).await {
             Ok(_) => readable = middle,
-            Err(error) if error.to_string() == COMPACTED => gone = middle,
+            Err(error) if error.to_string() == COMPACTED => compacted = middle,
             Err(error) => return Err(error),
         }
-        middle = gone + (readable - gone) / 2;
+        middle = compacted + (readable - compacted) / 2;
     }
     Ok(readable)
 }
 
 /// What happened to a key from one revision to another, both included.
-async fn events(
+async fn replay_events(
     client: &Client,
     key: &[u8],
     first: i64,
     last: i64,
-) -> Result<Vec<Version>, Refusal> {
+) -> Result<Vec<KeyVersion>, ApiError> {
     let mut watches = client.watches();
     let request = pb::WatchCreateRequest {
         key: key.to_vec().into(),
@@ -281,12 +284,12 @@ async fn events(
             }
         };
         if response.canceled {
-            let words = "the history was compacted while it was being read";
-            return Err(Refusal::new(StatusCode::BAD_GATEWAY, words));
+            let message = "the history was compacted while it was being read";
+            return Err(ApiError::new(StatusCode::BAD_GATEWAY, message));
         }
         let is_progress = response.events.is_empty();
         for event in response.events {
-            let version = version_of(event);
+            let version = event_version(event);
             if version.modified > last {
                 return Ok(found);
             }
@@ -303,9 +306,9 @@ async fn events(
 }
 
 /// The version that an event made.
-pub(crate) fn version_of(event: Event) -> Version {
+pub(crate) fn event_version(event: Event) -> KeyVersion {
     let deleted = event.r#type() == EventType::Delete;
-    Version {
+    KeyVersion {
         deleted,
         ..event.kv.unwrap_or_default().into()
     }

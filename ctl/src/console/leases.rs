@@ -10,21 +10,21 @@ use quorate_net::client::{Client, ClientError};
 use quorate_proto::etcdserverpb as pb;
 use serde::{Deserialize, Serialize};
 
-use super::keys::{Version, lease_id, lease_text};
+use super::keys::{KeyVersion, format_lease_id, parse_lease_id};
 use super::octets::Octets;
-use super::reply::Refusal;
+use super::response::ApiError;
 
 /// Leases that are asked about.
 const LEASES_MAX: usize = 2000;
 /// Questions that are under way at once.
-const ASKED_AT_ONCE: usize = 16;
+const CONCURRENT_REQUESTS: usize = 16;
 /// Keys of a lease that are shown.
 const KEYS_MAX: usize = 100;
 
 /// Which leases are wanted.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct Wanted {
+pub(crate) struct LeasesRequest {
     /// One alone; empty means all.
     id: String,
 }
@@ -53,30 +53,33 @@ struct Lease {
 struct Queue {
     name: Octets,
     /// The holder first.
-    places: Vec<Version>,
+    places: Vec<KeyVersion>,
 }
 
 /// Asks about every lease, and for the keys that stand in queues.
-pub(crate) async fn leases(client: &Client, wanted: &Wanted) -> Result<Leases, Refusal> {
-    let ids: Vec<i64> = if wanted.id.is_empty() {
+pub(crate) async fn leases(client: &Client, filter: &LeasesRequest) -> Result<Leases, ApiError> {
+    let ids: Vec<i64> = if filter.id.is_empty() {
         let all = client.lease_leases().await?.leases;
         all.iter().map(|lease| lease.id).collect()
     } else {
-        vec![lease_id(&wanted.id)?]
+        vec![parse_lease_id(&filter.id)?]
     };
-    let ask = |id| client.lease_time_to_live(pb::LeaseTimeToLiveRequest { id, keys: true });
-    let answers = stream::iter(ids.iter().copied().take(LEASES_MAX)).map(ask);
-    let mut answers: Vec<_> = answers.buffered(ASKED_AT_ONCE).try_collect().await?;
+    let fetch_ttl = |id| client.lease_time_to_live(pb::LeaseTimeToLiveRequest { id, keys: true });
+    let responses = stream::iter(ids.iter().copied().take(LEASES_MAX)).map(fetch_ttl);
+    let mut responses: Vec<_> = responses
+        .buffered(CONCURRENT_REQUESTS)
+        .try_collect()
+        .await?;
     // One that has ended meanwhile has no time left.
-    answers.retain(|lease| lease.ttl >= 0);
-    answers.sort_by_key(|lease| (lease.ttl, lease.id));
+    responses.retain(|lease| lease.ttl >= 0);
+    responses.sort_by_key(|lease| (lease.ttl, lease.id));
 
-    let places = answers.iter().flat_map(|lease| {
+    let candidates = responses.iter().flat_map(|lease| {
         let keys = lease.keys.iter();
-        keys.filter(|key| queue_of(key, lease.id).is_some())
+        keys.filter(|key| queue_name(key, lease.id).is_some())
             .cloned()
     });
-    let places: Vec<_> = places.collect();
+    let candidates: Vec<_> = candidates.collect();
     let read = async |key| {
         let request = pb::RangeRequest {
             key,
@@ -84,32 +87,34 @@ pub(crate) async fn leases(client: &Client, wanted: &Wanted) -> Result<Leases, R
         };
         Ok::<_, ClientError>(client.range(request).await?.kvs)
     };
-    let places = stream::iter(places).map(read).buffered(ASKED_AT_ONCE);
-    let places: Vec<_> = places.try_collect().await?;
-    let mut queues: BTreeMap<Vec<u8>, Vec<Version>> = BTreeMap::new();
-    for kv in places.into_iter().flatten() {
-        if let Some(name) = queue_of(&kv.key, kv.lease) {
+    let candidates = stream::iter(candidates)
+        .map(read)
+        .buffered(CONCURRENT_REQUESTS);
+    let candidates: Vec<_> = candidates.try_collect().await?;
+    let mut queues: BTreeMap<Vec<u8>, Vec<KeyVersion>> = BTreeMap::new();
+    for kv in candidates.into_iter().flatten() {
+        if let Some(name) = queue_name(&kv.key, kv.lease) {
             queues.entry(name.to_vec()).or_default().push(kv.into());
         }
     }
-    let queues = queues.into_iter().map(|(name, mut places)| {
-        places.sort_by_key(|place| place.created);
+    let queues = queues.into_iter().map(|(name, mut candidates)| {
+        candidates.sort_by_key(|candidate| candidate.created);
         Queue {
             name: Octets(name),
-            places,
+            places: candidates,
         }
     });
     Ok(Leases {
         total: ids.len(),
         queues: queues.collect(),
-        leases: answers.into_iter().map(Lease::from).collect(),
+        leases: responses.into_iter().map(Lease::from).collect(),
     })
 }
 
 impl From<pb::LeaseTimeToLiveResponse> for Lease {
     fn from(lease: pb::LeaseTimeToLiveResponse) -> Self {
         Self {
-            id: lease_text(lease.id),
+            id: format_lease_id(lease.id),
             left: lease.ttl,
             granted: lease.granted_ttl,
             key_count: lease.keys.len(),
@@ -124,21 +129,21 @@ impl From<pb::LeaseTimeToLiveResponse> for Lease {
 }
 
 /// The name of the lock or the election in whose queue a key stands.
-fn queue_of(key: &[u8], lease: i64) -> Option<&[u8]> {
-    let place = format!("/{lease:x}");
-    key.strip_suffix(place.as_bytes())
+fn queue_name(key: &[u8], lease: i64) -> Option<&[u8]> {
+    let suffix = format!("/{lease:x}");
+    key.strip_suffix(suffix.as_bytes())
         .filter(|name| !name.is_empty())
 }
 
 /// A lease to end.
 #[derive(Debug, Deserialize)]
-pub(crate) struct Ended {
+pub(crate) struct RevokeRequest {
     id: String,
 }
 
 /// Ends a lease, and with it its keys.
-pub(crate) async fn revoke(client: &Client, ended: &Ended) -> Result<(), Refusal> {
-    let id = lease_id(&ended.id)?;
+pub(crate) async fn revoke(client: &Client, request: &RevokeRequest) -> Result<(), ApiError> {
+    let id = parse_lease_id(&request.id)?;
     client.lease_revoke(pb::LeaseRevokeRequest { id }).await?;
     Ok(())
 }
@@ -148,12 +153,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_place_in_a_queue_ends_with_its_lease() {
+    fn candidate_keys_end_with_their_lease_id() {
         assert_eq!(
-            queue_of(b"jobs/nightly/1f", 0x1f),
+            queue_name(b"jobs/nightly/1f", 0x1f),
             Some(&b"jobs/nightly"[..])
         );
-        assert_eq!(queue_of(b"jobs/nightly/1f", 0x2f), None);
-        assert_eq!(queue_of(b"/1f", 0x1f), None);
+        assert_eq!(queue_name(b"jobs/nightly/1f", 0x2f), None);
+        assert_eq!(queue_name(b"/1f", 0x1f), None);
     }
 }

@@ -11,13 +11,13 @@
 mod access;
 mod assets;
 mod cluster;
-mod exchange;
-pub(crate) mod folder;
+pub(crate) mod directory;
 mod guard;
+mod import_export;
 mod keys;
 mod leases;
 mod octets;
-mod reply;
+mod response;
 mod streams;
 
 use std::convert::Infallible;
@@ -38,18 +38,18 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
 
-use cluster::{Maintenance, Members};
-use exchange::Form;
+use cluster::{Maintenance, MemberClients};
 use guard::Guard;
+use import_export::FileFormat;
 use octets::Octets;
-use reply::{Body, Refusal, json, refused, typed};
+use response::{ApiError, Body, error_response, json, with_content_type};
 
 /// What a page may send at most: an import of many keys.
 const REQUEST_BYTES_MAX: usize = 64 << 20;
 /// After this long without an answer of the cluster, the page is told so.
-const PATIENCE: Duration = Duration::from_secs(15);
+const API_TIMEOUT: Duration = Duration::from_secs(15);
 /// A connection to this process that fails to come about is not tried again at once.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// What the page is told of the process that serves it.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -67,14 +67,14 @@ pub(crate) struct About {
 #[derive(Debug)]
 pub(crate) struct Console {
     client: Arc<Client>,
-    members: Members,
+    members: MemberClients,
     guard: Guard,
     about: About,
 }
 
 /// Where the console listens, and by which rules.
 #[derive(Debug, Default)]
-pub(crate) struct Access {
+pub(crate) struct ListenOptions {
     pub(crate) tls: Option<ServerTls>,
     /// It listens on a loopback address.
     pub(crate) is_loopback: bool,
@@ -84,7 +84,7 @@ pub(crate) struct Access {
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Folder {
+struct ListDirectoryRequest {
     prefix: Octets,
     separator: Octets,
     after: Option<Octets>,
@@ -94,7 +94,7 @@ struct Folder {
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Entries {
+struct ListDirectoryResponse {
     revision: i64,
     entries: Vec<Octets>,
     has_more: bool,
@@ -102,22 +102,22 @@ struct Entries {
 }
 
 #[derive(Debug, Deserialize)]
-struct Prefixes {
+struct CountsRequest {
     prefixes: Vec<Octets>,
     revision: i64,
 }
 
 impl Console {
     /// A console that serves nothing yet.
-    pub(crate) fn new(client: Client, about: About, access: &Access) -> Self {
+    pub(crate) fn new(client: Client, about: About, options: &ListenOptions) -> Self {
         let guard = Guard::new(
-            access.tls.is_some(),
-            access.is_loopback,
-            access.names.clone(),
+            options.tls.is_some(),
+            options.is_loopback,
+            options.names.clone(),
         );
         Self {
             client: Arc::new(client),
-            members: Members::default(),
+            members: MemberClients::default(),
             guard,
             about,
         }
@@ -133,17 +133,17 @@ impl Console {
         let console = Arc::new(self);
         loop {
             let Ok((stream, remote)) = listener.accept().await else {
-                tokio::time::sleep(ACCEPT_PAUSE).await;
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             };
             let (console, tls) = (Arc::clone(&console), tls.clone());
             tokio::spawn(async move {
                 match tls {
-                    None => console.converse(stream).await,
+                    None => console.serve_connection(stream).await,
                     Some(tls) => {
                         // A client that cannot shake hands has been told why.
                         if let Ok(accepted) = tls.accept(stream, Some(remote.ip())).await {
-                            console.converse(accepted.stream).await;
+                            console.serve_connection(accepted.stream).await;
                         }
                     }
                 }
@@ -151,7 +151,7 @@ impl Console {
         }
     }
 
-    async fn converse<IO>(self: Arc<Self>, io: IO)
+    async fn serve_connection<IO>(self: Arc<Self>, io: IO)
     where
         IO: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
@@ -171,15 +171,18 @@ impl Console {
     }
 
     async fn respond(self: Arc<Self>, request: Request<Incoming>) -> Response<Body> {
-        let answer = match self.guard.admit(request.uri().path(), request.headers()) {
+        let result = match self
+            .guard
+            .authorize(request.uri().path(), request.headers())
+        {
             Ok(path) => {
                 let path = path.to_owned();
                 self.route(&path, request).await
             }
-            Err(refusal) => Err(refusal),
+            Err(error) => Err(error),
         };
-        let mut response = answer.unwrap_or_else(|refusal| refused(&refusal));
-        guard::protect(&mut response);
+        let mut response = result.unwrap_or_else(|error| error_response(&error));
+        guard::add_security_headers(&mut response);
         response
     }
 
@@ -187,33 +190,33 @@ impl Console {
         self: Arc<Self>,
         path: &str,
         request: Request<Incoming>,
-    ) -> Result<Response<Body>, Refusal> {
+    ) -> Result<Response<Body>, ApiError> {
         if request.method() == Method::GET {
             return match path.split_once('/') {
-                Some(("file", file)) => self.file(file).await,
-                _ => assets::find(path).ok_or_else(nothing),
+                Some(("file", file)) => self.download(file).await,
+                _ => assets::find(path).ok_or_else(not_found),
             };
         }
-        let name = path.strip_prefix("api/").ok_or_else(nothing)?;
+        let name = path.strip_prefix("api/").ok_or_else(not_found)?;
         let body = Limited::new(request.into_body(), REQUEST_BYTES_MAX).collect();
         let body = body
             .await
-            .map_err(|error| Refusal::request(error.to_string()))?;
+            .map_err(|error| ApiError::bad_request(error.to_string()))?;
         let body = body.to_bytes();
         // Maintenance takes as long as it takes.
         if name == "maintain" {
-            return self.answer(name, &body).await;
+            return self.call_api(name, &body).await;
         }
-        let answer = tokio::time::timeout(PATIENCE, Arc::clone(&self).answer(name, &body));
-        match answer.await {
-            Ok(answer) => answer,
-            Err(_) => Err(self.silence().await),
+        let result = tokio::time::timeout(API_TIMEOUT, Arc::clone(&self).call_api(name, &body));
+        match result.await {
+            Ok(result) => result,
+            Err(_) => Err(self.timeout_error().await),
         }
     }
 
     /// Why the cluster does not answer.
-    async fn silence(&self) -> Refusal {
-        let words = match self.client.channel().await {
+    async fn timeout_error(&self) -> ApiError {
+        let message = match self.client.channel().await {
             Err(error) => error.to_string(),
             Ok(_) => {
                 "the request to the cluster timed out; if it was a write, it may still have been \
@@ -221,74 +224,85 @@ impl Console {
                     .to_owned()
             }
         };
-        Refusal::new(StatusCode::GATEWAY_TIMEOUT, words)
+        ApiError::new(StatusCode::GATEWAY_TIMEOUT, message)
     }
 
-    async fn answer(self: Arc<Self>, name: &str, body: &[u8]) -> Result<Response<Body>, Refusal> {
+    async fn call_api(
+        self: Arc<Self>,
+        name: &str,
+        body: &[u8],
+    ) -> Result<Response<Body>, ApiError> {
         let client = &self.client;
-        let is_change = matches!(name, "change" | "import" | "revoke" | "maintain");
-        if is_change && self.about.is_read_only {
-            let words = "the console was started with --read-only";
-            return Err(Refusal::new(StatusCode::FORBIDDEN, words));
+        let is_write = matches!(name, "change" | "import" | "revoke" | "maintain");
+        if is_write && self.about.is_read_only {
+            let message = "the console was started with --read-only";
+            return Err(ApiError::new(StatusCode::FORBIDDEN, message));
         }
-        let lines = |body| typed("application/x-ndjson", body);
+        let lines = |body| with_content_type("application/x-ndjson", body);
         Ok(match name {
             "about" => json(&self.about),
-            "folder" => json(&self.folder(read(body)?).await?),
+            "folder" => json(&self.list_directory(parse_json(body)?).await?),
             "counts" => {
-                let asked: Prefixes = read(body)?;
-                let prefixes: Vec<_> = asked.prefixes.into_iter().map(|prefix| prefix.0).collect();
-                json(&folder::counts(client, &prefixes, asked.revision).await?)
+                let request: CountsRequest = parse_json(body)?;
+                let prefixes: Vec<_> = request
+                    .prefixes
+                    .into_iter()
+                    .map(|prefix| prefix.0)
+                    .collect();
+                json(&directory::counts(client, &prefixes, request.revision).await?)
             }
-            "key" => json(&keys::get(client, read(body)?).await?),
-            "history" => json(&keys::history(client, read(body)?).await?),
-            "change" => json(&keys::change(client, &[read(body)?]).await?),
-            "search" => lines(streams::search(Arc::clone(client), read(body)?)),
-            "watch" => lines(streams::watch(Arc::clone(client), read(body)?)),
-            "preview" => json(&exchange::preview(client, &read(body)?).await?),
-            "import" => json(&exchange::import(client, &read::<Vec<_>>(body)?).await?),
-            "leases" => json(&leases::leases(client, &read(body)?).await?),
-            "revoke" => json(&leases::revoke(client, &read(body)?).await?),
+            "key" => json(&keys::get(client, parse_json(body)?).await?),
+            "history" => json(&keys::history(client, parse_json(body)?).await?),
+            "change" => json(&keys::apply_changes(client, &[parse_json(body)?]).await?),
+            "search" => lines(streams::search(Arc::clone(client), parse_json(body)?)),
+            "watch" => lines(streams::watch(Arc::clone(client), parse_json(body)?)),
+            "preview" => json(&import_export::preview(client, &parse_json(body)?).await?),
+            "import" => json(&import_export::import(client, &parse_json::<Vec<_>>(body)?).await?),
+            "leases" => json(&leases::leases(client, &parse_json(body)?).await?),
+            "revoke" => json(&leases::revoke(client, &parse_json(body)?).await?),
             "access" => {
                 let user = Some(self.about.user.as_str()).filter(|user| !user.is_empty());
-                json(&access::access(client, user).await?)
+                json(&access::auth_overview(client, user).await?)
             }
-            "cluster" => json(&self.members.look(client).await?),
+            "cluster" => json(&self.members.cluster_status(client).await?),
             "maintain" => {
-                let work: Maintenance = read(body)?;
-                json(&cluster::maintain(client, &self.members, work).await?)
+                let operation: Maintenance = parse_json(body)?;
+                json(&cluster::maintain(client, &self.members, operation).await?)
             }
-            _ => return Err(nothing()),
+            _ => return Err(not_found()),
         })
     }
 
-    async fn folder(&self, folder: Folder) -> Result<Entries, Refusal> {
-        if folder.separator.0.is_empty() {
-            return Err(Refusal::request("the separator must not be empty"));
+    async fn list_directory(
+        &self,
+        request: ListDirectoryRequest,
+    ) -> Result<ListDirectoryResponse, ApiError> {
+        if request.separator.0.is_empty() {
+            return Err(ApiError::bad_request("the separator must not be empty"));
         }
-        let wanted = folder::Wanted {
-            prefix: folder.prefix.0,
-            separator: folder.separator.0,
-            after: folder.after.map(|after| after.0),
-            revision: folder.revision,
-            first: folder.first.map(|first| first.0),
+        let list_request = directory::ListRequest {
+            prefix: request.prefix.0,
+            separator: request.separator.0,
+            after: request.after.map(|after| after.0),
+            revision: request.revision,
+            first: request.first.map(|first| first.0),
         };
-        let listed = folder::list(&self.client, &wanted).await?;
-        Ok(Entries {
-            revision: listed.revision,
-            entries: listed.entries.into_iter().map(Octets).collect(),
-            has_more: listed.has_more,
-            first: listed.first.map(Octets),
+        let listing = directory::list(&self.client, &list_request).await?;
+        Ok(ListDirectoryResponse {
+            revision: listing.revision,
+            entries: listing.entries.into_iter().map(Octets).collect(),
+            has_more: listing.has_more,
+            first: listing.first.map(Octets),
         })
     }
 
     /// What the browser stores itself: `snapshot/MEMBER.db`, `export/REVISION/PREFIX.yaml` with the prefix in
     /// hexadecimal digits.
-    async fn file(&self, path: &str) -> Result<Response<Body>, Refusal> {
+    async fn download(&self, path: &str) -> Result<Response<Body>, ApiError> {
         let parts: Vec<&str> = path.split('/').collect();
         let (name, body) = match parts[..] {
             ["snapshot", file] => {
-                let member = file.strip_suffix(".db").ok_or_else(nothing)?;
+                let member = file.strip_suffix(".db").ok_or_else(not_found)?;
                 let client = self.members.client(member)?;
                 (
                     format!("snapshot-{member}.db"),
@@ -296,23 +310,23 @@ impl Console {
                 )
             }
             ["export", revision, file] => {
-                let revision = revision.parse().map_err(|_| nothing())?;
-                let (prefix, ending) = file.split_once('.').ok_or_else(nothing)?;
-                let form = match ending {
-                    "json" => Form::Json,
-                    "yaml" => Form::Yaml,
-                    _ => return Err(nothing()),
+                let revision = revision.parse().map_err(|_| not_found())?;
+                let (prefix, extension) = file.split_once('.').ok_or_else(not_found)?;
+                let format = match extension {
+                    "json" => FileFormat::Json,
+                    "yaml" => FileFormat::Yaml,
+                    _ => return Err(not_found()),
                 };
-                let prefix = from_hex(prefix).ok_or_else(nothing)?;
+                let prefix = from_hex(prefix).ok_or_else(not_found)?;
                 let client = Arc::clone(&self.client);
-                let body = exchange::export(client, prefix, revision, form);
-                (format!("keys.{ending}"), body)
+                let body = import_export::export(client, prefix, revision, format);
+                (format!("keys.{extension}"), body)
             }
-            _ => return Err(nothing()),
+            _ => return Err(not_found()),
         };
-        let mut response = typed("application/octet-stream", body);
+        let mut response = with_content_type("application/octet-stream", body);
         let name = format!("attachment; filename=\"{name}\"");
-        let name = name.parse().map_err(|_| nothing())?;
+        let name = name.parse().map_err(|_| not_found())?;
         response
             .headers_mut()
             .insert(header::CONTENT_DISPOSITION, name);
@@ -320,12 +334,12 @@ impl Console {
     }
 }
 
-fn nothing() -> Refusal {
-    Refusal::new(StatusCode::NOT_FOUND, "not found")
+fn not_found() -> ApiError {
+    ApiError::new(StatusCode::NOT_FOUND, "not found")
 }
 
-fn read<T: DeserializeOwned>(body: &[u8]) -> Result<T, Refusal> {
-    serde_json::from_slice(body).map_err(|error| Refusal::request(error.to_string()))
+fn parse_json<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiError> {
+    serde_json::from_slice(body).map_err(|error| ApiError::bad_request(error.to_string()))
 }
 
 fn from_hex(text: &str) -> Option<Vec<u8>> {

@@ -6,19 +6,19 @@ use quorate_net::client::Client;
 use quorate_proto::etcdserverpb as pb;
 use serde::{Deserialize, Serialize};
 
-use super::folder::{end_of, first_of};
-use super::keys::{Version, version_of};
+use super::directory::{range_end, range_start};
+use super::keys::{KeyVersion, event_version};
 use super::octets::Octets;
-use super::reply::{Body, Gone, Parts, stream};
+use super::response::{Body, BodySender, StreamClosed, stream};
 
 /// Keys that a search reads at once. Each time etcd counts all that are left, so that fewer would take longer.
-const SEARCHED_AT_ONCE: i64 = 50_000;
+const SEARCH_PAGE_KEYS: i64 = 50_000;
 /// Values in the stream of changes are cut to this: the whole one is a click away.
-const SHOWN_BYTES_MAX: usize = 4096;
+const VALUE_PREVIEW_BYTES: usize = 4096;
 
 /// What to watch.
 #[derive(Debug, Deserialize)]
-pub(crate) struct Watched {
+pub(crate) struct WatchRequest {
     prefix: Octets,
 }
 
@@ -32,27 +32,27 @@ struct Changes {
 #[derive(Debug, Serialize)]
 struct Change {
     /// The value may be cut.
-    now: Version,
+    now: KeyVersion,
     /// The value in full.
     size: usize,
-    before: Option<Version>,
+    before: Option<KeyVersion>,
 }
 
 #[derive(Debug, Serialize)]
-struct Ended {
+struct StreamError {
     error: String,
 }
 
 /// Sends changes until the page is closed.
-pub(crate) fn watch(client: Arc<Client>, watched: Watched) -> Body {
-    let (parts, body) = stream();
+pub(crate) fn watch(client: Arc<Client>, request: WatchRequest) -> Body {
+    let (sender, body) = stream();
     tokio::spawn(async move {
         tokio::select! {
-            () = parts.closed() => {}
-            ended = tell_changes(&client, &watched.prefix.0, &parts) => {
-                if let Err(error) = ended {
+            () = sender.closed() => {}
+            result = stream_changes(&client, &request.prefix.0, &sender) => {
+                if let Err(error) = result {
                     // A reader that has gone needs no reason.
-                    let _ = parts.line(&Ended { error }).await;
+                    let _ = sender.send_line(&StreamError { error }).await;
                 }
             }
         }
@@ -60,24 +60,24 @@ pub(crate) fn watch(client: Arc<Client>, watched: Watched) -> Body {
     body
 }
 
-async fn tell_changes(client: &Client, prefix: &[u8], parts: &Parts) -> Result<(), String> {
-    let now = client.range(pb::RangeRequest {
-        key: first_of(prefix).into(),
+async fn stream_changes(client: &Client, prefix: &[u8], sender: &BodySender) -> Result<(), String> {
+    let current = client.range(pb::RangeRequest {
+        key: range_start(prefix).into(),
         ..pb::RangeRequest::default()
     });
-    let now = now.await.map_err(|error| error.to_string())?;
-    let revision = now.header.map_or(0, |header| header.revision);
-    let begin = Changes {
+    let current = current.await.map_err(|error| error.to_string())?;
+    let revision = current.header.map_or(0, |header| header.revision);
+    let first_line = Changes {
         revision,
         changes: Vec::new(),
     };
-    if parts.line(&begin).await.is_err() {
+    if sender.send_line(&first_line).await.is_err() {
         return Ok(());
     }
     let mut watches = client.watches();
     let request = pb::WatchCreateRequest {
-        key: first_of(prefix).into(),
-        range_end: end_of(prefix).into(),
+        key: range_start(prefix).into(),
+        range_end: range_end(prefix).into(),
         start_revision: revision + 1,
         prev_kv: true,
         ..pb::WatchCreateRequest::default()
@@ -95,7 +95,7 @@ async fn tell_changes(client: &Client, prefix: &[u8], parts: &Parts) -> Result<(
             revision: response.header.map_or(0, |header| header.revision),
             changes: response.events.into_iter().map(Change::from).collect(),
         };
-        if parts.line(&changes).await.is_err() {
+        if sender.send_line(&changes).await.is_err() {
             return Ok(());
         }
     }
@@ -103,24 +103,28 @@ async fn tell_changes(client: &Client, prefix: &[u8], parts: &Parts) -> Result<(
 
 impl From<quorate_proto::mvccpb::Event> for Change {
     fn from(mut event: quorate_proto::mvccpb::Event) -> Self {
-        let before = event.prev_kv.take().map(Version::from).map(cut);
-        let now = version_of(event);
+        let before = event
+            .prev_kv
+            .take()
+            .map(KeyVersion::from)
+            .map(truncate_value);
+        let now = event_version(event);
         Self {
             size: now.value.0.len(),
-            now: cut(now),
+            now: truncate_value(now),
             before,
         }
     }
 }
 
-fn cut(mut version: Version) -> Version {
-    version.value.0.truncate(SHOWN_BYTES_MAX);
+fn truncate_value(mut version: KeyVersion) -> KeyVersion {
+    version.value.0.truncate(VALUE_PREVIEW_BYTES);
     version
 }
 
 /// What to find: keys in a range that contain a text, in capitals or not.
 #[derive(Debug, Deserialize)]
-pub(crate) struct Sought {
+pub(crate) struct SearchRequest {
     from: Octets,
     /// None means all keys that begin with `from`; an empty one means all keys behind it.
     to: Option<Octets>,
@@ -130,7 +134,7 @@ pub(crate) struct Sought {
 }
 
 #[derive(Debug, Default, Serialize)]
-struct Found {
+struct SearchProgress {
     keys: Vec<Octets>,
     /// Keys that were looked at.
     searched: i64,
@@ -140,33 +144,37 @@ struct Found {
 }
 
 /// Finds keys until there are enough.
-pub(crate) fn search(client: Arc<Client>, sought: Sought) -> Body {
-    let (parts, body) = stream();
+pub(crate) fn search(client: Arc<Client>, query: SearchRequest) -> Body {
+    let (sender, body) = stream();
     tokio::spawn(async move {
         tokio::select! {
-            () = parts.closed() => {}
-            _ = tell_found(&client, &sought, &parts) => {}
+            () = sender.closed() => {}
+            _ = stream_matches(&client, &query, &sender) => {}
         }
     });
     body
 }
 
-async fn tell_found(client: &Client, sought: &Sought, parts: &Parts) -> Result<(), Gone> {
-    let end = match &sought.to {
-        None => end_of(&sought.from.0),
-        Some(to) if to.0.is_empty() => end_of(b""),
+async fn stream_matches(
+    client: &Client,
+    query: &SearchRequest,
+    sender: &BodySender,
+) -> Result<(), StreamClosed> {
+    let end = match &query.to {
+        None => range_end(&query.from.0),
+        Some(to) if to.0.is_empty() => range_end(b""),
         Some(to) => to.0.clone(),
     };
-    let text = sought.text.0.to_ascii_lowercase();
+    let text = query.text.0.to_ascii_lowercase();
     let mut request = pb::RangeRequest {
-        key: first_of(&sought.from.0).into(),
+        key: range_start(&query.from.0).into(),
         range_end: end.into(),
-        revision: sought.revision,
+        revision: query.revision,
         // Without a text to look for, the first ones will do.
         limit: if text.is_empty() {
-            i64::try_from(sought.limit).unwrap_or(SEARCHED_AT_ONCE)
+            i64::try_from(query.limit).unwrap_or(SEARCH_PAGE_KEYS)
         } else {
-            SEARCHED_AT_ONCE
+            SEARCH_PAGE_KEYS
         },
         keys_only: true,
         ..pb::RangeRequest::default()
@@ -177,7 +185,7 @@ async fn tell_found(client: &Client, sought: &Sought, parts: &Parts) -> Result<(
             Ok(page) => page,
             Err(error) => {
                 let error = error.to_string();
-                return parts.line(&Ended { error }).await;
+                return sender.send_line(&StreamError { error }).await;
             }
         };
         let total = searched + page.count;
@@ -188,16 +196,16 @@ async fn tell_found(client: &Client, sought: &Sought, parts: &Parts) -> Result<(
         }
         let keys = page.kvs.into_iter().map(|kv| Octets(kv.key.into()));
         let keys = keys.filter(|key| contains(&key.0, &text));
-        let keys: Vec<Octets> = keys.take(sought.limit - found).collect();
+        let keys: Vec<Octets> = keys.take(query.limit - found).collect();
         found += keys.len();
-        let done = !page.more || found == sought.limit;
-        let line = Found {
+        let done = !page.more || found == query.limit;
+        let line = SearchProgress {
             keys,
             searched,
             total,
             done,
         };
-        parts.line(&line).await?;
+        sender.send_line(&line).await?;
         if done {
             return Ok(());
         }
@@ -217,7 +225,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_text_is_found_in_capitals_or_not() {
+    fn search_ignores_ascii_case() {
         assert!(contains(b"/app/Frontend", b"front"));
         assert!(contains(b"/app", b""));
         assert!(!contains(b"/app", b"/apple"));

@@ -6,41 +6,41 @@ use quorate_etcd_cli::go::quote::quote;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::KeyValue;
 
-use super::{Answer, HashKv, Health, Printer, Status};
+use super::{HashKv, Health, Output, Printer, Status};
 use crate::failure::Failure;
 
-pub(super) fn render(printer: &Printer, answer: &Answer<'_>) -> Result<Vec<u8>, Failure> {
+pub(super) fn render(printer: &Printer, output: &Output<'_>) -> Result<Vec<u8>, Failure> {
     let mut lines = Lines {
         is_hex: printer.is_hex,
         text: String::new(),
     };
-    match answer {
-        Answer::Put(response) => lines.put(response),
-        Answer::Range(response) => lines.range(response),
-        Answer::Delete(response) => lines.delete(response),
-        Answer::Txn(response) => lines.txn(response),
-        Answer::Watch(response) => lines.watch(response),
-        Answer::Grant(response) => lines.lease(&response.header, response.id, response.ttl),
-        Answer::Revoke(_, response) => lines.header(&response.header),
-        Answer::KeepAlive(response) => lines.lease(&response.header, response.id, response.ttl),
-        Answer::TimeToLive(response, _) => {
+    match output {
+        Output::Put(response) => lines.put(response),
+        Output::Range(response) => lines.range(response),
+        Output::Delete(response) => lines.delete(response),
+        Output::Txn(response) => lines.txn(response),
+        Output::Watch(response) => lines.watch(response),
+        Output::Grant(response) => lines.lease(&response.header, response.id, response.ttl),
+        Output::Revoke(_, response) => lines.header(&response.header),
+        Output::KeepAlive(response) => lines.lease(&response.header, response.id, response.ttl),
+        Output::TimeToLive(response, _) => {
             lines.lease(&response.header, response.id, response.ttl);
             lines.line("GrantedTTL", response.granted_ttl);
             for key in &response.keys {
                 lines.line("Key", quote(key));
             }
         }
-        Answer::Leases(response) => {
+        Output::Leases(response) => {
             lines.header(&response.header);
             for lease in &response.leases {
                 lines.lease_id("ID", lease.id);
             }
         }
-        Answer::Members(response) => lines.members(response),
-        Answer::Health(list) => list.iter().for_each(|health| lines.health(health)),
-        Answer::Status(list) => list.iter().for_each(|status| lines.status(status)),
-        Answer::HashKv(list) => list.iter().for_each(|hash| lines.hash_kv(hash)),
-        Answer::Alarms(response) => {
+        Output::Members(response) => lines.members(response),
+        Output::Health(list) => list.iter().for_each(|health| lines.health(health)),
+        Output::Status(list) => list.iter().for_each(|status| lines.status(status)),
+        Output::HashKv(list) => list.iter().for_each(|hash| lines.hash_kv(hash)),
+        Output::Alarms(response) => {
             lines.header(&response.header);
             for alarm in &response.alarms {
                 lines.id("MemberID", alarm.member_id);
@@ -48,19 +48,19 @@ pub(super) fn render(printer: &Printer, answer: &Answer<'_>) -> Result<Vec<u8>, 
                 lines.text.push('\n');
             }
         }
-        Answer::Role(_, response) => lines.role(response),
-        Answer::Roles(response) => {
+        Output::Role(_, response) => lines.role(response),
+        Output::Roles(response) => {
             lines.header(&response.header);
             let roles = response.roles.iter().map(|role| quote(role.as_bytes()));
             lines.line("Roles", roles.collect::<Vec<_>>().join(" "));
         }
-        Answer::Done { header, .. } => lines.header(header),
-        Answer::AuthStatus(_)
-        | Answer::Downgrade { .. }
-        | Answer::User(..)
-        | Answer::Users(_)
-        | Answer::MoveLeader { .. }
-        | Answer::MemberChange(_) => {
+        Output::Confirmation { header, .. } => lines.header(header),
+        Output::AuthStatus(_)
+        | Output::Downgrade { .. }
+        | Output::User(..)
+        | Output::Users(_)
+        | Output::MoveLeader { .. }
+        | Output::MemberChange(_) => {
             return Err(super::unsupported("fields"));
         }
     }

@@ -5,28 +5,28 @@ use std::borrow::Cow;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::{Event, KeyValue};
 
-use super::{Answer, HashKv, Health, MemberChange, Printer, Status};
+use super::{HashKv, Health, MemberChange, Output, Printer, Status};
 use crate::failure::Failure;
 use crate::json::{Json, Object};
 
-pub(super) fn render(printer: &Printer, answer: &Answer<'_>) -> Result<Vec<u8>, Failure> {
-    let json = match answer {
-        Answer::Put(response) => put(response),
-        Answer::Range(response) => range(response),
-        Answer::Delete(response) => delete(response),
-        Answer::Txn(response) => txn(response),
-        Answer::Watch(response) => watch(response),
-        Answer::Grant(response) => flat_header(response.header.as_ref())
+pub(super) fn render(printer: &Printer, output: &Output<'_>) -> Result<Vec<u8>, Failure> {
+    let json = match output {
+        Output::Put(response) => put(response),
+        Output::Range(response) => range(response),
+        Output::Delete(response) => delete(response),
+        Output::Txn(response) => txn(response),
+        Output::Watch(response) => watch(response),
+        Output::Grant(response) => flat_header(response.header.as_ref())
             .field("ID", Json::number(response.id))
             .field("TTL", Json::number(response.ttl))
             .field("Error", Json::text(&response.error))
             .end(),
-        Answer::Revoke(_, response) => header_only(response.header.as_ref()),
-        Answer::KeepAlive(response) => flat_header(response.header.as_ref())
+        Output::Revoke(_, response) => header_only(response.header.as_ref()),
+        Output::KeepAlive(response) => flat_header(response.header.as_ref())
             .field("ID", Json::number(response.id))
             .field("TTL", Json::number(response.ttl))
             .end(),
-        Answer::TimeToLive(response, _) => flat_header(response.header.as_ref())
+        Output::TimeToLive(response, _) => flat_header(response.header.as_ref())
             .field("id", Json::number(response.id))
             .field("ttl", Json::number(response.ttl))
             .field("granted-ttl", Json::number(response.granted_ttl))
@@ -35,7 +35,7 @@ pub(super) fn render(printer: &Printer, answer: &Answer<'_>) -> Result<Vec<u8>, 
                 Json::list_or_null(response.keys.iter().map(|key| Json::bytes(key))),
             )
             .end(),
-        Answer::Leases(response) => flat_header(response.header.as_ref())
+        Output::Leases(response) => flat_header(response.header.as_ref())
             .field(
                 "leases",
                 Json::list(
@@ -46,32 +46,32 @@ pub(super) fn render(printer: &Printer, answer: &Answer<'_>) -> Result<Vec<u8>, 
                 ),
             )
             .end(),
-        Answer::Members(response) => with_members(
+        Output::Members(response) => with_members(
             printer.is_hex,
             response.header.as_ref(),
             None,
             &response.members,
         ),
-        Answer::Health(list) => Json::list_or_null(list.iter().map(health)),
-        Answer::Status(list) => Json::list_or_null(list.iter().map(status)),
-        Answer::HashKv(list) => Json::list_or_null(list.iter().map(hash_kv)),
-        Answer::Alarms(response) => alarms(response),
-        Answer::AuthStatus(response) => Json::object()
+        Output::Health(list) => Json::list_or_null(list.iter().map(health)),
+        Output::Status(list) => Json::list_or_null(list.iter().map(status)),
+        Output::HashKv(list) => Json::list_or_null(list.iter().map(hash_kv)),
+        Output::Alarms(response) => alarms(response),
+        Output::AuthStatus(response) => Json::object()
             .message("header", header(response.header.as_ref()))
             .optional("enabled", Json::flag(response.enabled))
             .optional("authRevision", Json::number(response.auth_revision))
             .end(),
-        Answer::User(_, response) => names(&response.header, "roles", &response.roles),
-        Answer::Users(response) => names(&response.header, "users", &response.users),
-        Answer::Role(_, response) => role(response),
-        Answer::Roles(response) => names(&response.header, "roles", &response.roles),
-        Answer::Done { header, .. } => header_only(header.as_ref()),
-        Answer::Downgrade { response, .. } => Json::object()
+        Output::User(_, response) => names(&response.header, "roles", &response.roles),
+        Output::Users(response) => names(&response.header, "users", &response.users),
+        Output::Role(_, response) => role(response),
+        Output::Roles(response) => names(&response.header, "roles", &response.roles),
+        Output::Confirmation { header, .. } => header_only(header.as_ref()),
+        Output::Downgrade { response, .. } => Json::object()
             .message("header", header(response.header.as_ref()))
             .optional("version", Json::text(&response.version))
             .end(),
-        Answer::MemberChange(change) => member_change(change, printer.is_hex),
-        Answer::MoveLeader { response, .. } => header_only(response.header.as_ref()),
+        Output::MemberChange(change) => member_change(change, printer.is_hex),
+        Output::MoveLeader { response, .. } => header_only(response.header.as_ref()),
     };
     Ok(format!("{json}\n").into_bytes())
 }

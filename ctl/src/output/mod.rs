@@ -32,7 +32,7 @@ pub(crate) enum Format {
 
 /// Anything that a command prints in the chosen format.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Answer<'a> {
+pub(crate) enum Output<'a> {
     /// put
     Put(&'a pb::PutResponse),
     /// get
@@ -76,9 +76,9 @@ pub(crate) enum Answer<'a> {
     /// role list
     Roles(&'a pb::AuthRoleListResponse),
     /// An answer that says no more than that it is done.
-    Done {
+    Confirmation {
         /// The same for people.
-        words: &'a str,
+        message: &'a str,
         /// All that it holds.
         header: &'a Option<pb::ResponseHeader>,
     },
@@ -175,7 +175,7 @@ pub(crate) struct Printer {
 
 impl Format {
     /// The format of that name.
-    pub(crate) fn named(name: &str) -> Result<Self, Failure> {
+    pub(crate) fn parse(name: &str) -> Result<Self, Failure> {
         match name {
             "simple" => Ok(Self::Simple),
             "fields" => Ok(Self::Fields),
@@ -189,13 +189,13 @@ impl Format {
 
 impl Printer {
     /// Writes an answer to stdout.
-    pub(crate) fn print(&self, answer: Answer<'_>) -> Result<(), Failure> {
+    pub(crate) fn print(&self, output: Output<'_>) -> Result<(), Failure> {
         let bytes = match self.format {
-            Format::Simple => simple::render(self, &answer),
-            Format::Fields => fields::render(self, &answer)?,
-            Format::Json => json::render(self, &answer)?,
-            Format::Table => table::render(&answer)?,
-            Format::Protobuf => protobuf::render(&answer)?,
+            Format::Simple => simple::render(self, &output),
+            Format::Fields => fields::render(self, &output)?,
+            Format::Json => json::render(self, &output)?,
+            Format::Table => table::render(&output)?,
+            Format::Protobuf => protobuf::render(&output)?,
         };
         write(&bytes)
     }

@@ -6,51 +6,51 @@ use quorate_proto::authpb::{Permission, permission};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::KeyValue;
 
-use super::{Answer, Health, MemberChange, Printer, table};
-use crate::failure::complain;
+use super::{Health, MemberChange, Output, Printer, table};
+use crate::failure::print_stderr;
 use crate::range::{NO_END, prefix_end};
 
-pub(super) fn render(printer: &Printer, answer: &Answer<'_>) -> Vec<u8> {
-    let text = match answer {
-        Answer::Put(response) => return put(printer, response),
-        Answer::Range(response) => return key_values(printer, &response.kvs),
-        Answer::Delete(response) => return delete(printer, response),
-        Answer::Txn(response) => return txn(printer, response),
-        Answer::Watch(response) => return watch(printer, response),
-        Answer::Grant(response) => format!(
+pub(super) fn render(printer: &Printer, output: &Output<'_>) -> Vec<u8> {
+    let text = match output {
+        Output::Put(response) => return put(printer, response),
+        Output::Range(response) => return key_values(printer, &response.kvs),
+        Output::Delete(response) => return delete(printer, response),
+        Output::Txn(response) => return txn(printer, response),
+        Output::Watch(response) => return watch(printer, response),
+        Output::Grant(response) => format!(
             "lease {:016x} granted with TTL({}s)\n",
             response.id, response.ttl
         ),
-        Answer::Revoke(id, _) => format!("lease {id:016x} revoked\n"),
-        Answer::KeepAlive(response) => format!(
+        Output::Revoke(id, _) => format!("lease {id:016x} revoked\n"),
+        Output::KeepAlive(response) => format!(
             "lease {:016x} keepalived with TTL({})\n",
             response.id, response.ttl
         ),
-        Answer::TimeToLive(response, keys) => return time_to_live(response, *keys),
-        Answer::Leases(response) => leases(response),
-        Answer::Members(response) => rows(&table::member_rows(response)),
-        Answer::Health(list) => health(list),
-        Answer::Status(list) => rows(&table::status_rows(list)),
-        Answer::HashKv(list) => rows(&table::hash_kv_rows(list)),
-        Answer::Alarms(response) => alarms(response),
-        Answer::AuthStatus(response) => format!(
+        Output::TimeToLive(response, keys) => return time_to_live(response, *keys),
+        Output::Leases(response) => leases(response),
+        Output::Members(response) => rows(&table::member_rows(response)),
+        Output::Health(list) => health(list),
+        Output::Status(list) => rows(&table::status_rows(list)),
+        Output::HashKv(list) => rows(&table::hash_kv_rows(list)),
+        Output::Alarms(response) => alarms(response),
+        Output::AuthStatus(response) => format!(
             "Authentication Status: {}\nAuthRevision: {}\n",
             response.enabled, response.auth_revision
         ),
-        Answer::User(name, response) => {
+        Output::User(name, response) => {
             let roles = response.roles.iter().map(|role| format!(" {role}"));
             format!("User: {name}\nRoles:{}\n", roles.collect::<String>())
         }
-        Answer::Users(response) => lines(&response.users),
-        Answer::Role(name, response) => return role(name, response),
-        Answer::Roles(response) => lines(&response.roles),
-        Answer::Done { words, .. } => format!("{words}\n"),
-        Answer::Downgrade { verb, response } => {
+        Output::Users(response) => lines(&response.users),
+        Output::Role(name, response) => return role(name, response),
+        Output::Roles(response) => lines(&response.roles),
+        Output::Confirmation { message, .. } => format!("{message}\n"),
+        Output::Downgrade { verb, response } => {
             let version = &response.version;
             format!("Downgrade {verb} success, cluster version {version}\n")
         }
-        Answer::MemberChange(change) => member_change(change),
-        Answer::MoveLeader { from, to, .. } => {
+        Output::MemberChange(change) => member_change(change),
+        Output::MoveLeader { from, to, .. } => {
             format!("Leadership transferred from {from:x} to {to:x}\n")
         }
     };
@@ -58,19 +58,19 @@ pub(super) fn render(printer: &Printer, answer: &Answer<'_>) -> Vec<u8> {
 }
 
 fn member_change(change: &MemberChange<'_>) -> String {
-    let of = |header: &Option<pb::ResponseHeader>| header.unwrap_or_default().cluster_id;
+    let cluster_id = |header: &Option<pb::ResponseHeader>| header.unwrap_or_default().cluster_id;
     match change {
         MemberChange::Added { name, response } => added(name, response),
         MemberChange::Removed { id, response } => {
-            let cluster = of(&response.header);
+            let cluster = cluster_id(&response.header);
             format!("Member {id:16x} removed from cluster {cluster:16x}\n")
         }
         MemberChange::Updated { id, response } => {
-            let cluster = of(&response.header);
+            let cluster = cluster_id(&response.header);
             format!("Member {id:16x} updated in cluster {cluster:16x}\n")
         }
         MemberChange::Promoted { id, response } => {
-            let cluster = of(&response.header);
+            let cluster = cluster_id(&response.header);
             format!("Member {id:16x} promoted in cluster {cluster:16x}\n")
         }
     }
@@ -209,14 +209,14 @@ fn role(name: &str, response: &pb::AuthRoleGetResponse) -> Vec<u8> {
         out.extend_from_slice(title.as_bytes());
         for permission in &response.perm {
             if permission.perm_type() != other {
-                keys_of(permission, &mut out);
+                write_key_range(permission, &mut out);
             }
         }
     }
     out
 }
 
-fn keys_of(permission: &Permission, out: &mut Vec<u8>) {
+fn write_key_range(permission: &Permission, out: &mut Vec<u8>) {
     let (key, end) = (&permission.key[..], &permission.range_end[..]);
     let parts: &[&[u8]] = match end {
         b"" => &[b"\t", key],
@@ -247,7 +247,7 @@ fn health(list: &[Health]) -> String {
             text +=
                 &format!("{endpoint} is healthy: successfully committed proposal: took = {took}\n");
         } else {
-            complain(format_args!(
+            print_stderr(format_args!(
                 "{endpoint} is unhealthy: failed to commit proposal: {error}"
             ));
         }
@@ -258,14 +258,14 @@ fn health(list: &[Health]) -> String {
 fn alarms(response: &pb::AlarmResponse) -> String {
     let mut text = String::new();
     for alarm in &response.alarms {
-        let mut words = Vec::new();
+        let mut parts = Vec::new();
         if alarm.member_id != 0 {
-            words.push(format!("memberID:{}", alarm.member_id));
+            parts.push(format!("memberID:{}", alarm.member_id));
         }
         if alarm.alarm != 0 {
-            words.push(format!("alarm:{}", alarm.alarm().as_str_name()));
+            parts.push(format!("alarm:{}", alarm.alarm().as_str_name()));
         }
-        text += &(words.join(" ") + "\n");
+        text += &(parts.join(" ") + "\n");
     }
     text
 }

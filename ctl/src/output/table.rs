@@ -3,7 +3,7 @@
 use quorate_etcd_cli::table::{draw, size};
 use quorate_proto::etcdserverpb as pb;
 
-use super::{Answer, HashKv, Health, Status};
+use super::{HashKv, Health, Output, Status};
 use crate::failure::Failure;
 
 const MEMBER_COLUMNS: &[&str] = &[
@@ -35,12 +35,12 @@ const STATUS_COLUMNS: &[&str] = &[
     "DOWNGRADE ENABLED",
 ];
 
-pub(super) fn render(answer: &Answer<'_>) -> Result<Vec<u8>, Failure> {
-    let text = match answer {
-        Answer::Members(response) => draw(MEMBER_COLUMNS, &member_rows(response)),
-        Answer::Health(list) => draw(HEALTH_COLUMNS, &health_rows(list)),
-        Answer::Status(list) => draw(STATUS_COLUMNS, &status_rows(list)),
-        Answer::HashKv(list) => draw(HASH_KV_COLUMNS, &hash_kv_rows(list)),
+pub(super) fn render(output: &Output<'_>) -> Result<Vec<u8>, Failure> {
+    let text = match output {
+        Output::Members(response) => draw(MEMBER_COLUMNS, &member_rows(response)),
+        Output::Health(list) => draw(HEALTH_COLUMNS, &health_rows(list)),
+        Output::Status(list) => draw(STATUS_COLUMNS, &status_rows(list)),
+        Output::HashKv(list) => draw(HASH_KV_COLUMNS, &hash_kv_rows(list)),
         _ => return Err(super::unsupported("table")),
     };
     Ok(text.into_bytes())
@@ -87,13 +87,13 @@ pub(super) fn status_rows(list: &[Status]) -> Vec<Vec<String>> {
             format!("{member:x}"),
             response.version.clone(),
             response.storage_version.clone(),
-            size_of(response.db_size),
-            size_of(response.db_size_in_use),
+            format_size(response.db_size),
+            format_size(response.db_size_in_use),
             format!(
                 "{}%",
                 unused_percent(response.db_size, response.db_size_in_use)
             ),
-            size_of(response.db_size_quota),
+            format_size(response.db_size_quota),
             (response.leader == member).to_string(),
             response.is_learner.to_string(),
             response.raft_term.to_string(),
@@ -119,7 +119,7 @@ pub(super) fn hash_kv_rows(list: &[HashKv]) -> Vec<Vec<String>> {
 }
 
 /// A size, which the protocol has as a number with a sign.
-fn size_of(bytes: i64) -> String {
+fn format_size(bytes: i64) -> String {
     size(bytes.cast_unsigned())
 }
 
@@ -136,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn percentages_are_cut_after_dividing_the_used_part() {
+    fn unused_percent_truncates_the_used_share() {
         assert_eq!(unused_percent(28_672, 20_480), 29);
         assert_eq!(unused_percent(28_672, 24_576), 15);
         assert_eq!(unused_percent(0, 0), 0);

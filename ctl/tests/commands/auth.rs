@@ -156,7 +156,7 @@ fn a_user_is_shown_with_its_roles() {
 }
 
 #[test]
-fn what_is_done_to_users_and_roles_is_said() {
+fn user_and_role_changes_print_confirmations() {
     check(
         "user add b:p",
         expect![[r#"
@@ -247,7 +247,7 @@ fn what_is_done_to_users_and_roles_is_said() {
 }
 
 #[test]
-fn arguments_of_users_and_roles_are_checked_first() {
+fn invalid_user_and_role_arguments_are_rejected() {
     check(
         "user add",
         expect![[r#"
@@ -314,20 +314,20 @@ fn arguments_of_users_and_roles_are_checked_first() {
 }
 
 #[test]
-fn permissions_are_asked_for_as_ranges() {
-    let asked = |command_line: &str| {
+fn permission_flags_become_key_ranges() {
+    let request_for = |command_line: &str| {
         let arguments: Vec<&str> = command_line.split(' ').collect();
         run_with(&arguments, b"", &[]).1.join("\n")
     };
-    expect![[r#"AuthRoleGrantPermissionRequest { name: "r", perm: Some(Permission { perm_type: Readwrite, key: b"p", range_end: b"q" }) }"#]].assert_eq(&asked("role grant-permission r readwrite p --prefix"));
-    expect![[r#"AuthRoleGrantPermissionRequest { name: "r", perm: Some(Permission { perm_type: Write, key: b"\0", range_end: b"\0" }) }"#]].assert_eq(&asked("role grant-permission r WRITE  --from-key"));
+    expect![[r#"AuthRoleGrantPermissionRequest { name: "r", perm: Some(Permission { perm_type: Readwrite, key: b"p", range_end: b"q" }) }"#]].assert_eq(&request_for("role grant-permission r readwrite p --prefix"));
+    expect![[r#"AuthRoleGrantPermissionRequest { name: "r", perm: Some(Permission { perm_type: Write, key: b"\0", range_end: b"\0" }) }"#]].assert_eq(&request_for("role grant-permission r WRITE  --from-key"));
     expect![[r#"AuthRoleRevokePermissionRequest { role: "r", key: b"a", range_end: b"z" }"#]]
-        .assert_eq(&asked("role revoke-permission r a z"));
+        .assert_eq(&request_for("role revoke-permission r a z"));
 }
 
 #[test]
 fn a_password_may_come_from_stdin() {
-    let (text, asked) = run_with(
+    let (text, requests) = run_with(
         &["user", "passwd", "a", "--interactive=false"],
         b"new one\n",
         &[],
@@ -340,12 +340,12 @@ fn a_password_may_come_from_stdin() {
     expect![[
         r#"AuthUserChangePasswordRequest { name: "a", password: "new", hashed_password: "" }"#
     ]]
-    .assert_eq(&asked.join("\n"));
+    .assert_eq(&requests.join("\n"));
 }
 
 #[test]
 fn enabling_auth_gives_root_its_role() {
-    let (text, asked) = run_with(&["auth", "enable"], b"", &[]);
+    let (text, requests) = run_with(&["auth", "enable"], b"", &[]);
     expect![[r#"
         Authentication Enabled
         exit 0
@@ -356,5 +356,5 @@ fn enabling_auth_gives_root_its_role() {
         AuthRoleAddRequest { name: "root" }
         AuthUserGrantRoleRequest { user: "root", role: "root" }
         AuthEnableRequest"#]]
-    .assert_eq(&asked.join("\n"));
+    .assert_eq(&requests.join("\n"));
 }

@@ -4,59 +4,60 @@ use std::process::Command;
 
 use expect_test::expect;
 
-use super::{begin, check, end, run_at, server};
+use super::{check, run_at, server, spawn_ctl, wait_for_transcript};
 
 const PUT: &str = "PutRequest";
 
 /// Starts a check, presses Ctrl-C once a key has been put, and gives the output and what was asked but for puts.
-fn interrupted(arguments: &[&str]) -> (String, Vec<String>) {
-    let (address, asked) = server::start();
-    let child = begin(&address.to_string(), arguments, &[]);
-    asked.wait_for(PUT);
+fn run_and_interrupt(arguments: &[&str]) -> (String, Vec<String>) {
+    let (address, requests) = server::start();
+    let child = spawn_ctl(&address.to_string(), arguments, &[]);
+    requests.wait_for(PUT);
     let interrupt = format!("kill -INT {}", child.id());
     let sent = Command::new("sh").args(["-c", &interrupt]).status();
     assert!(sent.expect("a shell").success());
-    let text = end(child).replace(&address.to_string(), "ADDRESS");
-    let mut asked = asked.all();
-    asked.retain(|request| !request.starts_with(PUT));
-    (text, asked)
+    let text = wait_for_transcript(child).replace(&address.to_string(), "ADDRESS");
+    let mut requests = requests.all();
+    requests.retain(|request| !request.starts_with(PUT));
+    (text, requests)
 }
 
 #[test]
-fn a_check_of_performance_that_is_interrupted_cleans_up_and_judges() {
-    let (text, asked) = interrupted(&["check", "perf", "--auto-compact", "--auto-defrag"]);
-    let (cleaned, judged) = text.split_at(text.find("Throughput").expect("a verdict"));
+fn interrupted_perf_check_cleans_up_and_reports() {
+    let (text, requests) = run_and_interrupt(&["check", "perf", "--auto-compact", "--auto-defrag"]);
+    let (cleanup, verdict) = text.split_at(text.find("Throughput").expect("a verdict"));
     assert!(
-        cleaned.starts_with(
+        cleanup.starts_with(
             "Compacting with revision 7\nCompacted with revision 7\n\
              Defragmenting \"ADDRESS\"\nDefragmented \"ADDRESS\"\n"
         ),
         "{text}"
     );
-    let is_good = judged.ends_with("\nPASS\nexit 0\n");
-    assert!(is_good || judged.ends_with("\nFAIL\nexit 1\n"), "{text}");
+    let passed = verdict.ends_with("\nPASS\nexit 0\n");
+    assert!(passed || verdict.ends_with("\nFAIL\nexit 1\n"), "{text}");
     expect![[r#"
         RangeRequest { key: b"/etcdctl-check-perf/", range_end: b"/etcdctl-check-perf0", limit: 1, revision: 0, sort_order: None, sort_target: Key, serializable: false, keys_only: false, count_only: false, min_mod_revision: 0, max_mod_revision: 0, min_create_revision: 0, max_create_revision: 0 }
         DeleteRangeRequest { key: b"/etcdctl-check-perf/", range_end: b"/etcdctl-check-perf0", prev_kv: false }
         CompactionRequest { revision: 7, physical: true }
-        DefragmentRequest"#]].assert_eq(&asked.join("\n"));
+        DefragmentRequest"#]].assert_eq(&requests.join("\n"));
 }
 
 #[test]
-fn a_check_of_memory_that_is_interrupted_leaves_no_key() {
-    let (text, asked) = interrupted(&["check", "datascale", "--load", "medium", "--prefix", "x"]);
+fn interrupted_datascale_check_deletes_its_keys() {
+    let (text, requests) =
+        run_and_interrupt(&["check", "datascale", "--load", "medium", "--prefix", "x"]);
     expect![[r#"
         Start data scale check for work load [100000 key-value pairs, 1024 bytes per key-value, 200 concurrent clients].
         2> Error: context canceled
         exit 1
     "#]]
     .assert_eq(&text);
-    let last = asked.last().expect("there were calls");
+    let last = requests.last().expect("there were calls");
     assert!(last.starts_with(r#"DeleteRangeRequest { key: b"x", range_end: b"y""#));
 }
 
 #[test]
-fn a_check_of_memory_compares_before_and_after() {
+fn datascale_check_reports_memory_growth() {
     check(
         "check datascale",
         expect![[r#"
@@ -68,7 +69,7 @@ fn a_check_of_memory_compares_before_and_after() {
 }
 
 #[test]
-fn a_check_that_cannot_begin_says_why() {
+fn unknown_load_and_nonempty_prefix_are_rejected() {
     check(
         "check perf --load huge",
         expect![[r#"
@@ -86,7 +87,7 @@ fn a_check_that_cannot_begin_says_why() {
 }
 
 #[test]
-fn a_plan_is_printed_and_carried_by_json_too() {
+fn migration_plan_is_printed_as_text_and_json() {
     let (address, _) = server::start();
     let address = address.to_string();
     let text = run_at(&address, &["check", "migration"], b"", &[]);
@@ -126,7 +127,7 @@ fn a_plan_is_printed_and_carried_by_json_too() {
 }
 
 #[test]
-fn the_clients_that_cost_the_most_are_shown_first() {
+fn top_sorts_clients_by_cpu_usage() {
     check(
         "top",
         expect![[r#"

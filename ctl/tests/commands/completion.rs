@@ -7,7 +7,7 @@ use expect_test::expect;
 use super::{check, run_at};
 
 /// What bash offers for the last word.
-fn offered(words: &str) -> String {
+fn bash_completions(command_line: &str) -> String {
     let script = r#"
         source <("$QUORATECTL" completion bash)
         COMP_WORDS=("$@") COMP_CWORD=$(($# - 1))
@@ -16,7 +16,7 @@ fn offered(words: &str) -> String {
     "#;
     let output = Command::new("bash")
         .args(["-c", script, "bash"])
-        .args(words.split(' '))
+        .args(command_line.split(' '))
         .env("QUORATECTL", env!("CARGO_BIN_EXE_quoratectl"))
         .output()
         .expect("bash");
@@ -25,18 +25,18 @@ fn offered(words: &str) -> String {
 
 #[test]
 fn a_shell_completes_commands_flags_and_values() {
-    assert_eq!(offered("quoratectl che"), "check\n");
-    assert_eq!(offered("quoratectl check dat"), "datascale\n");
-    assert_eq!(offered("quoratectl get --keys"), "--keys-only\n");
+    assert_eq!(bash_completions("quoratectl che"), "check\n");
+    assert_eq!(bash_completions("quoratectl check dat"), "datascale\n");
+    assert_eq!(bash_completions("quoratectl get --keys"), "--keys-only\n");
     assert_eq!(
-        offered("quoratectl get a --write-out "),
+        bash_completions("quoratectl get a --write-out "),
         "fields json protobuf simple table\n"
     );
-    assert!(!offered("quoratectl get ").contains("ARGS"));
+    assert!(!bash_completions("quoratectl get ").contains("ARGS"));
 }
 
 #[test]
-fn there_is_a_script_for_each_of_etcdctls_shells() {
+fn scripts_exist_for_all_etcdctl_shells() {
     for (shell, start) in [
         ("bash", "_quoratectl()"),
         ("zsh", "#compdef quoratectl"),
@@ -64,7 +64,7 @@ fn there_is_a_script_for_each_of_etcdctls_shells() {
 }
 
 #[test]
-fn who_stops_reading_is_told_nothing() {
+fn closed_stdout_exits_silently_with_141() {
     let (reader, writer) = std::io::pipe().expect("a pipe");
     drop(reader);
     let output = Command::new(env!("CARGO_BIN_EXE_quoratectl"))
@@ -77,7 +77,7 @@ fn who_stops_reading_is_told_nothing() {
 }
 
 #[test]
-fn the_exit_code_tells_although_nobody_reads_what_is_wrong() {
+fn closed_stderr_preserves_the_exit_code() {
     let (reader, writer) = std::io::pipe().expect("a pipe");
     drop(reader);
     let status = Command::new(env!("CARGO_BIN_EXE_quoratectl"))
@@ -89,7 +89,7 @@ fn the_exit_code_tells_although_nobody_reads_what_is_wrong() {
 }
 
 #[test]
-fn options_are_the_flags_of_every_command() {
+fn options_lists_only_global_flags() {
     let text = run_at("127.0.0.1:1", &["options"], b"", &[]);
     assert!(text.starts_with("The following options can be passed to any command:\n\n"));
     for flag in ["  -w, --write-out ", "  --insecure-transport"] {

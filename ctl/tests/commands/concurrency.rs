@@ -5,24 +5,24 @@ use expect_test::expect;
 use super::{run_at, run_with, server};
 
 #[test]
-fn a_lock_is_held_while_a_program_runs_and_given_back() {
+fn lock_is_released_after_the_child_exits() {
     let show = r#"echo "$ETCD_LOCK_KEY $ETCD_LOCK_REV"; exit 3"#;
-    let (text, asked) = run_with(&["lock", "l", "--", "sh", "-c", show], b"", &[]);
+    let (text, requests) = run_with(&["lock", "l", "--", "sh", "-c", show], b"", &[]);
     expect![[r#"
         l/13b0a20747dbb337 12
         2> Error: exit status 3
         exit 3
     "#]]
     .assert_eq(&text);
-    let asked = asked.iter().filter(|request| request.contains("ock"));
+    let requests = requests.iter().filter(|request| request.contains("ock"));
     expect![[r#"
         LockRequest { name: b"l", lease: 1418812034775757623 }
         UnlockRequest { key: b"l/13b0a20747dbb337" }"#]]
-    .assert_eq(&asked.cloned().collect::<Vec<_>>().join("\n"));
+    .assert_eq(&requests.cloned().collect::<Vec<_>>().join("\n"));
 }
 
 #[test]
-fn who_holds_an_office_is_shown_until_nobody_tells() {
+fn elect_listen_prints_leaders_until_the_stream_ends() {
     let (text, _) = run_with(&["elect", "-l", "office"], b"", &[]);
     expect![[r#"
         a
@@ -36,8 +36,8 @@ fn who_holds_an_office_is_shown_until_nobody_tells() {
 }
 
 #[test]
-fn a_mirror_has_what_was_there_and_what_happens_then() {
-    let (destination, asked) = server::start();
+fn mirror_copies_existing_keys_then_changes() {
+    let (destination, requests) = server::start();
     let destination = destination.to_string();
     let (source, _) = server::start();
     let copy = [
@@ -54,16 +54,16 @@ fn a_mirror_has_what_was_there_and_what_happens_then() {
         exit 1
     "#]]
     .assert_eq(&text);
-    let asked = asked.all().join("\n");
+    let requests = requests.all().join("\n");
     expect![[r#"
         TxnRequest { compare: [], success: [RequestOp { request: Some(RequestPut(PutRequest { key: b"b", value: b"3", lease: 0, prev_kv: false, ignore_value: false, ignore_lease: false })) }], failure: [] }
         TxnRequest { compare: [], success: [RequestOp { request: Some(RequestPut(PutRequest { key: b"b", value: b"va\"l", lease: 0, prev_kv: false, ignore_value: false, ignore_lease: false })) }], failure: [] }
-        TxnRequest { compare: [], success: [RequestOp { request: Some(RequestDeleteRange(DeleteRangeRequest { key: b"b", range_end: b"", prev_kv: false })) }], failure: [] }"#]].assert_eq(&asked);
+        TxnRequest { compare: [], success: [RequestOp { request: Some(RequestDeleteRange(DeleteRangeRequest { key: b"b", range_end: b"", prev_kv: false })) }], failure: [] }"#]].assert_eq(&requests);
 }
 
 #[test]
-fn arguments_that_contradict_each_other_are_refused() {
-    for (arguments, words) in [
+fn missing_or_conflicting_arguments_are_rejected() {
+    for (arguments, message) in [
         (
             &["lock"][..],
             "lock takes a lock name argument and an optional command to execute",
@@ -76,6 +76,6 @@ fn arguments_that_contradict_each_other_are_refused() {
         ),
     ] {
         let text = run_at("127.0.0.1:1", arguments, b"", &[]);
-        assert_eq!(text, format!("2> Error: {words}\nexit 128\n"));
+        assert_eq!(text, format!("2> Error: {message}\nexit 128\n"));
     }
 }

@@ -25,20 +25,20 @@ use expect_test::{Expect, expect};
 
 /// Runs a command line with stdin and variables; gives output, errors and exit code as one text.
 fn run_with(arguments: &[&str], input: &[u8], variables: &[(&str, &str)]) -> (String, Vec<String>) {
-    let (address, asked) = server::start();
+    let (address, requests) = server::start();
     let text = run_at(&address.to_string(), arguments, input, variables);
-    (text, asked.all())
+    (text, requests.all())
 }
 
 /// The same with a server of the test's own.
 fn run_at(endpoint: &str, arguments: &[&str], input: &[u8], variables: &[(&str, &str)]) -> String {
-    let mut child = begin(endpoint, arguments, variables);
+    let mut child = spawn_ctl(endpoint, arguments, variables);
     // A command that reads nothing may be gone already.
     let _ = child.stdin.take().expect("piped").write_all(input);
-    end(child)
+    wait_for_transcript(child)
 }
 
-fn begin(endpoint: &str, arguments: &[&str], variables: &[(&str, &str)]) -> Child {
+fn spawn_ctl(endpoint: &str, arguments: &[&str], variables: &[(&str, &str)]) -> Child {
     let mut command = Command::new(env!("CARGO_BIN_EXE_quoratectl"));
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("ETCDCTL_") {
@@ -57,7 +57,7 @@ fn begin(endpoint: &str, arguments: &[&str], variables: &[(&str, &str)]) -> Chil
 }
 
 /// Waits for the end, and gives output, errors and exit code as one text.
-fn end(child: Child) -> String {
+fn wait_for_transcript(child: Child) -> String {
     let output = child.wait_with_output().expect("it ends");
     let mut text = String::from_utf8(output.stdout).expect("UTF-8");
     for line in String::from_utf8(output.stderr).expect("UTF-8").lines() {
@@ -187,7 +187,7 @@ fn get_prints_every_format() {
 }
 
 #[test]
-fn wrong_arguments_have_etcdctls_words_and_exit_codes() {
+fn invalid_arguments_match_etcdctl_errors_and_exit_codes() {
     check(
         "get",
         expect![[r#"
@@ -269,7 +269,7 @@ fn wrong_arguments_have_etcdctls_words_and_exit_codes() {
 }
 
 #[test]
-fn an_empty_file_name_is_refused() {
+fn empty_file_name_is_rejected() {
     check(
         "--cert= get a",
         expect![[r#"
@@ -280,15 +280,15 @@ fn an_empty_file_name_is_refused() {
 }
 
 #[test]
-fn arguments_become_the_request_that_etcdctl_makes() {
-    let asked = |arguments: &[&str]| run_with(arguments, b"", &[]).1.join("");
-    let range = asked(&["get", "", "--prefix", "--order=ascend", "--limit", "0x2"]);
+fn requests_match_etcdctl() {
+    let request_for = |arguments: &[&str]| run_with(arguments, b"", &[]).1.join("");
+    let range = request_for(&["get", "", "--prefix", "--order=ascend", "--limit", "0x2"]);
     assert!(
         range.contains(r#"key: b"\0", range_end: b"\0", limit: 2"#),
         "{range}"
     );
     assert!(range.contains("sort_order: None"), "{range}");
-    let range = asked(&[
+    let range = request_for(&[
         "ge",
         "a",
         "--from-key",
@@ -301,19 +301,19 @@ fn arguments_become_the_request_that_etcdctl_makes() {
         range.contains("sort_target: Version, serializable: true"),
         "{range}"
     );
-    let put = asked(&["put", "--lease", "ff", "--", "k", "-5"]);
+    let put = request_for(&["put", "--lease", "ff", "--", "k", "-5"]);
     assert!(
         put.contains(r#"key: b"k", value: b"-5", lease: 255"#),
         "{put}"
     );
     let put = run_with(&["put", "k"], b"line\n", &[]).1.join("");
     assert!(put.contains(r#"value: b"line\n""#), "{put}");
-    let delete = asked(&["del", "a", "b", "--range"]);
+    let delete = request_for(&["del", "a", "b", "--range"]);
     assert!(delete.contains(r#"key: b"a", range_end: b"b""#), "{delete}");
 }
 
 #[test]
-fn variables_stand_for_flags_and_never_beside_them() {
+fn environment_variables_set_flags_and_conflict_with_explicit_ones() {
     let run = |arguments: &[&str], name, value| run_with(arguments, b"", &[(name, value)]).0;
     expect![[r#"
         {"header":{"cluster_id":10144879847569953045,"member_id":12428976124636271536,"revision":6,"raft_term":2}}
@@ -340,13 +340,13 @@ fn variables_stand_for_flags_and_never_beside_them() {
 #[test]
 fn txn_reads_three_blocks() {
     let input = b"mod(\"a\") > \"0\"\n\nget a\nput a \"x y\"\n\nput b 1\n\n";
-    let (text, asked) = run_with(&["txn", "-w", "json"], input, &[]);
+    let (text, requests) = run_with(&["txn", "-w", "json"], input, &[]);
     expect![[r#"
         {"header":{"cluster_id":10144879847569953045,"member_id":12428976124636271536,"revision":12,"raft_term":2},"responses":[{"Response":{"response_put":{"header":{"revision":12}}}}]}
         exit 0
     "#]]
     .assert_eq(&text);
-    assert!(asked[0].contains(r#"value: b"x y""#), "{asked:?}");
+    assert!(requests[0].contains(r#"value: b"x y""#), "{requests:?}");
     expect![[r#"
         compares:
         success requests (get, put, del):
@@ -370,19 +370,19 @@ fn txn_reads_three_blocks() {
 }
 
 #[test]
-fn txn_reads_conditions_between_words_too() {
-    let words = "if\n\nkey \"foo\" = \"bar\"\nmod(\"foo\") > \"0\"\n\nthen\n\nput \"status\" \"updated\"\n\nelse\n\n\
+fn txn_accepts_the_keyword_form() {
+    let keyword_form = "if\n\nkey \"foo\" = \"bar\"\nmod(\"foo\") > \"0\"\n\nthen\n\nput \"status\" \"updated\"\n\nelse\n\n\
                  put \"status\" \"failed\"\n\nend\n";
     let blocks = b"val(\"foo\") = \"bar\"\nmod(\"foo\") > \"0\"\n\nput status updated\n\nput status failed\n\n";
-    let (text, asked) = run_with(&["txn"], words.as_bytes(), &[]);
-    assert_eq!((text, asked), run_with(&["txn"], blocks, &[]));
+    let (text, requests) = run_with(&["txn"], keyword_form.as_bytes(), &[]);
+    assert_eq!((text, requests), run_with(&["txn"], blocks, &[]));
     let help = run_at("127.0.0.1:1", &["txn", "--help"], b"", &[]);
     let help = help.split_once("  if\n").expect("an example").1;
     let example = format!("if\n{}", help.split_once("exit").expect("the end").0);
     let (text, _) = run_with(&["txn"], example.as_bytes(), &[]);
     assert!(text.starts_with("FAILURE\n"), "{text}");
-    let (_, asked) = run_with(&["txn"], b"if\nthen\nget a\nend\n", &[]);
-    assert!(asked[0].contains("failure: []"), "{asked:?}");
+    let (_, requests) = run_with(&["txn"], b"if\nthen\nget a\nend\n", &[]);
+    assert!(requests[0].contains("failure: []"), "{requests:?}");
     for (input, expected) in [
         ("if\nthen\nget a\n", "EOF"),
         ("if\nelse\n", "malformed comparison: else"),
@@ -483,7 +483,7 @@ fn leases_are_printed_in_every_format() {
 }
 
 #[test]
-fn leases_that_are_gone_end_each_command_its_own_way() {
+fn missing_lease_gives_each_command_its_own_exit_code() {
     check(
         "lease revoke 99",
         expect![[r#"
@@ -515,7 +515,7 @@ fn leases_that_are_gone_end_each_command_its_own_way() {
 }
 
 #[test]
-fn version_names_the_etcdctl_that_it_equals() {
+fn version_prints_the_compatible_etcdctl_version() {
     check(
         "version -w json",
         expect![[r#"

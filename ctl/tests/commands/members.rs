@@ -34,7 +34,7 @@ fn members_are_listed_in_every_format() {
 }
 
 #[test]
-fn hex_turns_the_ids_in_the_json_of_every_member_command() {
+fn hex_flag_applies_to_ids_in_the_json_of_every_member_command() {
     check(
         "member add m2 --learner --peer-urls http://127.0.0.1:23792 --hex -w json",
         expect![[r#"
@@ -58,7 +58,7 @@ fn hex_turns_the_ids_in_the_json_of_every_member_command() {
 }
 
 #[test]
-fn the_status_of_an_endpoint_names_the_term_once() {
+fn endpoint_status_prints_the_term_once() {
     let (address, _) = server::start();
     let address = address.to_string();
     let text = run_at(

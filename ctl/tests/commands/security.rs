@@ -8,18 +8,18 @@ use quorate_net::tls::{ServerTls, TlsInfo};
 use super::authority::Authority;
 use super::{run_at, server};
 
-const HERE: &[&str] = &["localhost", "127.0.0.1"];
+const LOCAL_NAMES: &[&str] = &["localhost", "127.0.0.1"];
 
 /// A server with canned answers behind TLS, which may demand certificates of clients.
-pub(crate) fn serve(authority: &Authority, is_mutual: bool) -> SocketAddr {
+pub(crate) fn serve(test_ca: &Authority, is_mutual: bool) -> SocketAddr {
     let (inner, _) = server::start();
     let mut info = TlsInfo {
-        cert_file: authority.path("server.pem"),
-        key_file: authority.path("server.key"),
+        cert_file: test_ca.path("server.pem"),
+        key_file: test_ca.path("server.key"),
         ..TlsInfo::default()
     };
     if is_mutual {
-        info.trusted_ca_file = authority.certificate();
+        info.trusted_ca_file = test_ca.certificate();
     }
     let tls = ServerTls::new(&info).expect("the files are there");
     let (sender, receiver) = std::sync::mpsc::channel();
@@ -37,8 +37,8 @@ pub(crate) fn serve(authority: &Authority, is_mutual: bool) -> SocketAddr {
                 let tls = tls.clone();
                 tokio::spawn(async move {
                     let mut accepted = tls.accept(stream, None).await?;
-                    let mut behind = tokio::net::TcpStream::connect(inner).await?;
-                    tokio::io::copy_bidirectional(&mut accepted.stream, &mut behind).await
+                    let mut backend = tokio::net::TcpStream::connect(inner).await?;
+                    tokio::io::copy_bidirectional(&mut accepted.stream, &mut backend).await
                 });
             }
         });
@@ -46,11 +46,11 @@ pub(crate) fn serve(authority: &Authority, is_mutual: bool) -> SocketAddr {
     receiver.recv().expect("the server starts")
 }
 
-fn authority() -> Authority {
-    let authority = Authority::new();
-    authority.issue("server", "server", HERE);
-    authority.issue("client", "client", HERE);
-    authority
+fn new_ca() -> Authority {
+    let test_ca = Authority::new();
+    test_ca.issue("server", "server", LOCAL_NAMES);
+    test_ca.issue("client", "client", LOCAL_NAMES);
+    test_ca
 }
 
 #[test]
@@ -67,22 +67,22 @@ fn endpoints_may_be_quoted_and_have_a_path_or_no_host() {
 }
 
 #[test]
-fn servers_and_clients_recognise_each_other() {
-    let authority = authority();
-    let address = serve(&authority, true);
+fn mutual_tls_succeeds() {
+    let test_ca = new_ca();
+    let address = serve(&test_ca, true);
     let (ca, cert, key) = (
-        authority.certificate(),
-        authority.path("client.pem"),
-        authority.path("client.key"),
+        test_ca.certificate(),
+        test_ca.path("client.pem"),
+        test_ca.path("client.key"),
     );
     let get = ["put", "a", "2"];
-    let given = ["--cacert", &ca, "--cert", &cert, "--key", &key];
+    let tls_flags = ["--cacert", &ca, "--cert", &cert, "--key", &key];
     let done = "OK\nexit 0\n";
     let call = |endpoint: &str, flags: &[&str], variables: &[(&str, &str)]| {
         run_at(endpoint, &[flags, &get].concat(), b"", variables)
     };
     for endpoint in [format!("https://{address}"), address.to_string()] {
-        assert_eq!(call(&endpoint, &given, &[]), done, "{endpoint}");
+        assert_eq!(call(&endpoint, &tls_flags, &[]), done, "{endpoint}");
     }
     let variables = [
         ("ETCDCTL_CACERT", ca.as_str()),
@@ -94,21 +94,21 @@ fn servers_and_clients_recognise_each_other() {
     assert_eq!(call(&address.to_string(), &unverified, &[]), done);
     // The scheme is stronger than the files.
     let (plain, _) = server::start();
-    assert_eq!(call(&format!("http://{plain}"), &given, &[]), done);
+    assert_eq!(call(&format!("http://{plain}"), &tls_flags, &[]), done);
 }
 
 #[test]
-fn a_server_that_is_not_recognised_is_not_asked() {
-    let (authority, other) = (authority(), authority());
-    let address = serve(&authority, true);
+fn untrusted_server_certificate_is_rejected() {
+    let (test_ca, other) = (new_ca(), new_ca());
+    let address = serve(&test_ca, true);
     let (ca, cert, key) = (
         other.certificate(),
-        authority.path("client.pem"),
-        authority.path("client.key"),
+        test_ca.path("client.pem"),
+        test_ca.path("client.key"),
     );
     let short = ["--command-timeout=500ms", "put", "a", "2"];
-    let given = ["--cacert", &ca, "--cert", &cert, "--key", &key];
-    for flags in [&given[..], &[]] {
+    let tls_flags = ["--cacert", &ca, "--cert", &cert, "--key", &key];
+    for flags in [&tls_flags[..], &[]] {
         let text = run_at(
             &format!("https://{address}"),
             &[flags, &short].concat(),
@@ -127,12 +127,12 @@ fn a_server_that_is_not_recognised_is_not_asked() {
 }
 
 #[test]
-fn a_client_that_the_server_does_not_want_is_told_why() {
-    let authority = authority();
-    let address = serve(&authority, true);
-    let ca = authority.certificate();
+fn missing_client_certificate_error_is_reported() {
+    let test_ca = new_ca();
+    let address = serve(&test_ca, true);
+    let ca = test_ca.certificate();
     let put = ["--command-timeout=500ms", "--cacert", &ca, "put", "a", "2"];
-    let is_told = || {
+    let reports_alert = || {
         let text = run_at(&format!("https://{address}"), &put, b"", &[]);
         assert!(
             text.ends_with("2> Error: context deadline exceeded\nexit 1\n"),
@@ -141,36 +141,39 @@ fn a_client_that_the_server_does_not_want_is_told_why() {
         text.contains("remote error: tls: certificate required")
     };
     // On a busy machine the time may be over before the server has said anything.
-    assert!((0..100).any(|_| is_told()));
+    assert!((0..100).any(|_| reports_alert()));
 }
 
 #[test]
-fn files_that_are_of_no_use_are_refused() {
-    let authority = authority();
-    authority.issue("other", "other", HERE);
-    let refused = |flags: &[(&str, &str)]| {
+fn unusable_tls_files_are_rejected() {
+    let test_ca = new_ca();
+    test_ca.issue("other", "other", LOCAL_NAMES);
+    let run_with_files = |flags: &[(&str, &str)]| {
         let flags: Vec<_> = flags
             .iter()
-            .map(|(flag, file)| format!("--{flag}={}", authority.path(file)))
+            .map(|(flag, file)| format!("--{flag}={}", test_ca.path(file)))
             .collect();
         let mut arguments: Vec<_> = flags.iter().map(String::as_str).collect();
         arguments.extend(["get", "a"]);
         let text = run_at("127.0.0.1:1", &arguments, b"", &[]);
-        text.replace(&authority.path(""), "")
+        text.replace(&test_ca.path(""), "")
     };
     expect![[r#"
         2> Error: KeyFile and CertFile must both be present[key: , cert: client.pem]
         exit 128
     "#]]
-    .assert_eq(&refused(&[("cert", "client.pem")]));
+    .assert_eq(&run_with_files(&[("cert", "client.pem")]));
     expect![[r#"
         2> Error: open nosuch: no such file or directory
         exit 128
     "#]]
-    .assert_eq(&refused(&[("cacert", "nosuch")]));
+    .assert_eq(&run_with_files(&[("cacert", "nosuch")]));
     expect![[r#"
         2> Error: tls: private key does not match public key
         exit 128
     "#]]
-    .assert_eq(&refused(&[("cert", "client.pem"), ("key", "other.key")]));
+    .assert_eq(&run_with_files(&[
+        ("cert", "client.pem"),
+        ("key", "other.key"),
+    ]));
 }

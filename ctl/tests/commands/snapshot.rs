@@ -9,15 +9,15 @@ use tempfile::TempDir;
 /// A folder with the binary and nothing else in it.
 fn installed() -> TempDir {
     // A link, since what was just written may still be open in a process that another test starts, and cannot be run then.
-    let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder");
-    let binary = folder.path().join("quoratectl");
+    let directory = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder");
+    let binary = directory.path().join("quoratectl");
     std::fs::hard_link(env!("CARGO_BIN_EXE_quoratectl"), binary).expect("one file system");
-    folder
+    directory
 }
 
 /// Output, errors and exit code.
-fn run(folder: &Path, path: &Path, arguments: &str) -> (String, String, Option<i32>) {
-    let output = Command::new(folder.join("quoratectl"))
+fn run(directory: &Path, path: &Path, arguments: &str) -> (String, String, Option<i32>) {
+    let output = Command::new(directory.join("quoratectl"))
         .args(arguments.split(' '))
         .env("PATH", path)
         .output()
@@ -31,14 +31,14 @@ fn run(folder: &Path, path: &Path, arguments: &str) -> (String, String, Option<i
 }
 
 #[test]
-fn a_snapshot_is_restored_by_the_tool_beside_the_binary_or_on_the_path() {
+fn quorateutl_is_found_next_to_the_binary_or_on_the_path() {
     let tool = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/quorateutl");
-    let (beside, elsewhere) = (installed(), installed());
-    symlink(&tool, beside.path().join("quorateutl")).expect("a link");
-    let nowhere = Path::new("");
-    for (folder, path) in [
-        (beside.path(), nowhere),
-        (elsewhere.path(), tool.parent().expect("a folder")),
+    let (with_tool, without_tool) = (installed(), installed());
+    symlink(&tool, with_tool.path().join("quorateutl")).expect("a link");
+    let empty_path = Path::new("");
+    for (directory, path) in [
+        (with_tool.path(), empty_path),
+        (without_tool.path(), tool.parent().expect("a folder")),
     ] {
         for (arguments, passed) in [
             (
@@ -52,15 +52,15 @@ fn a_snapshot_is_restored_by_the_tool_beside_the_binary_or_on_the_path() {
             ("snapshot status --help", "<snapshot>\n<status>\n<--help>\n"),
         ] {
             let expected = (passed.to_owned(), "trouble\n".to_owned(), Some(3));
-            assert_eq!(run(folder, path, arguments), expected);
+            assert_eq!(run(directory, path, arguments), expected);
         }
     }
 }
 
 #[test]
-fn who_lacks_the_tool_for_files_is_told_which_one_it_is() {
-    let folder = installed();
-    let (output, errors, code) = run(folder.path(), folder.path(), "snapshot restore b.db");
+fn missing_quorateutl_is_reported() {
+    let directory = installed();
+    let (output, errors, code) = run(directory.path(), directory.path(), "snapshot restore b.db");
     let expected = "Error: snapshot restore requires quorateutl; install it in the same directory as \
                     quoratectl or on the PATH\n";
     assert_eq!((&output[..], &errors[..], code), ("", expected, Some(1)));

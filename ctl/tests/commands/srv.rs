@@ -16,10 +16,10 @@ fn dns_lists_the_endpoints() {
     if !in_own_network("srv::dns_lists_the_endpoints") {
         return;
     }
-    let authority = Authority::new();
-    authority.issue("server", "server", &["secure.test"]);
+    let test_ca = Authority::new();
+    test_ca.issue("server", "server", &["secure.test"]);
     let (plain, _) = server::start();
-    let secure = security::serve(&authority, false);
+    let secure = security::serve(&test_ca, false);
     Zone::default()
         .host("m1.plain.test.", Ipv4Addr::LOCALHOST)
         .service(
@@ -41,28 +41,28 @@ fn dns_lists_the_endpoints() {
             secure.port(),
         )
         .serve("127.0.0.1:53");
-    let answered = run("--discovery-srv plain.test put a b");
-    assert_eq!(answered, "OK\nexit 0\n");
+    let success = run("--discovery-srv plain.test put a b");
+    assert_eq!(success, "OK\nexit 0\n");
     assert_eq!(
         run("-d plain.test --discovery-srv-name blue put a b"),
-        answered
+        success
     );
 
     // What is not secure can be refused; the flag counts then, at which there is nobody.
-    let refused =
+    let rejected =
         run("--discovery-srv plain.test --insecure-discovery=false --dial-timeout 100ms put a b");
-    let words = format!(
+    let message = format!(
         "2> ignoring discovered insecure endpoint \"http://m1.plain.test.:{}\"\n",
         plain.port()
     );
-    assert!(refused.starts_with(&words), "{refused}");
-    assert!(refused.ends_with("exit 1\n"), "{refused}");
+    assert!(rejected.starts_with(&message), "{rejected}");
+    assert!(rejected.ends_with("exit 1\n"), "{rejected}");
 
     // The certificate must be the domain's, not that of the host.
-    let ca = authority.certificate();
+    let ca = test_ca.certificate();
     let verified =
         format!("--discovery-srv secure.test --insecure-discovery=false --cacert {ca} put a b");
-    assert_eq!(run(&verified), answered);
+    assert_eq!(run(&verified), success);
     let by_host = format!("--discovery-srv secure.test --cacert {ca} --command-timeout 1s put a b");
     assert!(run(&by_host).ends_with("exit 1\n"));
 

@@ -5,7 +5,7 @@ use expect_test::expect;
 use super::{check, run_with};
 
 #[test]
-fn watch_prints_events_until_the_server_ends_it() {
+fn watch_prints_events_until_canceled() {
     check(
         "watch a --prev-kv",
         expect![[r#"
@@ -52,7 +52,7 @@ fn watch_runs_a_command_for_each_event() {
 }
 
 #[test]
-fn watch_takes_its_key_from_one_place() {
+fn watch_rejects_missing_or_conflicting_keys() {
     check(
         "watch",
         expect![[r#"
@@ -87,7 +87,7 @@ fn watch_takes_its_key_from_one_place() {
 }
 
 #[test]
-fn interactive_watch_reads_lines_until_there_are_none() {
+fn interactive_watch_reads_lines_until_eof() {
     expect![[r#"
         2> Invalid command foo (only support watch)
         2> Invalid command:  (watch and progress supported)

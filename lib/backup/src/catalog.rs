@@ -38,7 +38,7 @@ impl Catalog {
     pub fn new(listing: impl IntoIterator<Item = (String, u64)>) -> Self {
         let mut clusters: BTreeMap<u64, BTreeMap<String, Timeline>> = BTreeMap::new();
         for (path, bytes) in listing {
-            let Some(object) = Object::read(&path, bytes) else {
+            let Some(object) = Object::parse(&path, bytes) else {
                 continue;
             };
             let Some((timeline, _)) = path.rsplit_once('/') else {
@@ -51,7 +51,7 @@ impl Catalog {
                 continue;
             };
             let timelines = clusters.entry(cluster).or_default();
-            let line = timelines
+            let entry = timelines
                 .entry(name.to_owned())
                 .or_insert_with(|| Timeline {
                     path: timeline.to_owned(),
@@ -59,8 +59,8 @@ impl Catalog {
                     segments: Vec::new(),
                 });
             match object.kind {
-                Kind::Image { .. } => line.images.push(object),
-                Kind::Segment { .. } => line.segments.push(object),
+                Kind::Image { .. } => entry.images.push(object),
+                Kind::Segment { .. } => entry.segments.push(object),
             }
         }
         let cluster = |(id, timelines): (u64, BTreeMap<String, Timeline>)| {
@@ -96,9 +96,9 @@ impl Cluster {
     /// should go.
     ///
     /// This is safe only if all timelines come from one Raft log, which the caller must know.
-    pub fn outlived(&self, now: Moment, passed: Duration) -> Vec<&Object> {
+    pub fn expired_objects(&self, now: Moment, retention: Duration) -> Vec<&Object> {
         let timelines: Vec<_> = self.timelines.iter().collect();
-        expired(&timelines, now, passed, Duration::MAX)
+        expired(&timelines, now, retention, Duration::MAX)
     }
 }
 
@@ -121,15 +121,20 @@ pub(crate) fn expired<'a>(
             expired.extend(timeline.images.iter().chain(&timeline.segments));
             continue;
         }
-        let base = timeline.images.iter().rposition(|image| {
-            age = age.saturating_add(later.since(image.time).min(interval));
-            later = image.time;
-            age.min(now.since(image.time)) >= retention
+        let base = timeline.images.iter().rposition(|snapshot| {
+            age = age.saturating_add(later.since(snapshot.time).min(interval));
+            later = snapshot.time;
+            age.min(now.since(snapshot.time)) >= retention
         });
         if let Some(base) = base {
             let index = timeline.images[base].last();
             expired.extend(&timeline.images[..base]);
-            expired.extend(timeline.segments.iter().filter(|it| it.last() <= index));
+            expired.extend(
+                timeline
+                    .segments
+                    .iter()
+                    .filter(|segment| segment.last() <= index),
+            );
             is_covered = true;
         }
     }
@@ -138,9 +143,9 @@ pub(crate) fn expired<'a>(
 
 impl Timeline {
     /// A new one's path. Its name begins with the time, so that the newest sorts last.
-    pub fn begin(cluster: u64, member: u64, now: Moment) -> String {
+    pub fn new_path(cluster: u64, member: u64, now: Moment) -> String {
         let cluster = cluster_path(cluster);
-        format!("{cluster}/{}-{member:x}", now.in_name())
+        format!("{cluster}/{}-{member:x}", now.to_name())
     }
 
     pub(crate) fn empty(path: &str) -> Self {
@@ -152,21 +157,21 @@ impl Timeline {
     }
 
     /// The time in a timeline's path.
-    pub(crate) fn started(path: &str) -> Option<Moment> {
+    pub(crate) fn start_time(path: &str) -> Option<Moment> {
         let (_, name) = path.rsplit_once('/')?;
         Moment::from_name(name.split_once('-')?.0)
     }
 
     /// The first entry after `index` that is missing, given that the log had reached `end`.
     pub(crate) fn missing_after(&self, index: u64, end: u64) -> Option<u64> {
-        let (segments, missing) = self.after(index);
+        let (segments, missing) = self.segments_after(index);
         let reached = segments.last().map_or(index, |segment| segment.last());
         missing.or((reached < end).then_some(reached + 1))
     }
 
     /// The segments that follow the entry `index` one after another, and the first entry that is missing then although
     /// later ones are there.
-    pub fn after(&self, index: u64) -> (Vec<&Object>, Option<u64>) {
+    pub fn segments_after(&self, index: u64) -> (Vec<&Object>, Option<u64>) {
         let mut next = index + 1;
         let mut following = Vec::new();
         for segment in &self.segments {
@@ -202,24 +207,24 @@ impl Timeline {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use crate::object::{image_path, segment_path};
+    use crate::object::{segment_path, snapshot_path};
 
     const HOUR: i64 = 3_600_000;
 
     /// Images as (hour, index), segments as (hour, first, last).
-    pub(crate) struct Line<'a>(
+    pub(crate) struct TimelineSpec<'a>(
         pub(crate) &'a str,
         pub(crate) &'a [(i64, u64)],
         pub(crate) &'a [(i64, u64, u64)],
     );
 
     /// A catalog of cluster 7, with revisions equal to indexes.
-    pub(crate) fn catalog(timelines: &[Line<'_>]) -> Catalog {
+    pub(crate) fn catalog(timelines: &[TimelineSpec<'_>]) -> Catalog {
         let mut listing = vec![("7/readme.txt".to_owned(), 1)];
-        for Line(name, images, segments) in timelines {
+        for TimelineSpec(name, snapshots, segments) in timelines {
             let line = format!("{}/{name}", cluster_path(7));
-            for &(hour, index) in *images {
-                let path = image_path(&line, index, index as i64, Moment(hour * HOUR));
+            for &(hour, index) in *snapshots {
+                let path = snapshot_path(&line, index, index as i64, Moment(hour * HOUR));
                 listing.push((path, 100));
             }
             for &(hour, first, last) in *segments {
@@ -231,8 +236,8 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn segments_follow_an_image_without_gaps_and_may_overlap() {
-        let catalog = catalog(&[Line(
+    fn segments_after_a_snapshot_may_overlap_and_stop_at_a_gap() {
+        let catalog = catalog(&[TimelineSpec(
             "a",
             &[(1, 10)],
             &[
@@ -244,39 +249,46 @@ pub(crate) mod tests {
             ],
         )]);
         let line = &catalog.clusters[0].timelines[0];
-        let (segments, missing) = line.after(10);
+        let (segments, missing) = line.segments_after(10);
         let lasts: Vec<_> = segments.iter().map(|segment| segment.last()).collect();
         assert_eq!((lasts, missing), (vec![12, 15, 20], Some(21)));
-        assert_eq!(line.after(24).0.len(), 1);
+        assert_eq!(line.segments_after(24).0.len(), 1);
         assert_eq!(line.newest().map(Object::last), Some(30));
     }
 
     #[test]
-    fn what_the_oldest_wanted_moment_needs_stays() {
+    fn retention_keeps_objects_needed_for_the_oldest_restore_point() {
         let catalog = catalog(&[
-            Line("a", &[(1, 10)], &[(2, 11, 15)]),
-            Line(
+            TimelineSpec("a", &[(1, 10)], &[(2, 11, 15)]),
+            TimelineSpec(
                 "b",
                 &[(3, 20), (6, 40), (9, 60)],
                 &[(4, 21, 30), (6, 31, 45), (8, 46, 60), (10, 61, 70)],
             ),
         ]);
-        let outlived = |now: i64, hours: u64| -> Vec<(u64, u64)> {
+        let expired_at = |now: i64, hours: u64| -> Vec<(u64, u64)> {
             let kept = Duration::from_secs(3600 * hours);
-            let objects = catalog.clusters[0].outlived(Moment(now * HOUR), kept);
+            let objects = catalog.clusters[0].expired_objects(Moment(now * HOUR), kept);
             let numbers = |object: &&Object| (object.bytes, object.last());
             objects.iter().map(numbers).collect()
         };
-        assert_eq!(outlived(10, 9), [], "the first image is what hour 1 needs");
+        assert_eq!(
+            expired_at(10, 9),
+            [],
+            "the first image is what hour 1 needs"
+        );
         // Hour 3 is an image of the second timeline: the first one has done its work.
-        assert_eq!(outlived(10, 7), [(100, 10), (10, 15)]);
+        assert_eq!(expired_at(10, 7), [(100, 10), (10, 15)]);
         // Hour 7 needs the image of hour 6 and the entries behind it.
-        assert_eq!(outlived(10, 3), [(100, 20), (10, 30), (100, 10), (10, 15)]);
+        assert_eq!(
+            expired_at(10, 3),
+            [(100, 20), (10, 30), (100, 10), (10, 15)]
+        );
     }
 
     #[test]
     fn the_newest_segment_is_the_one_that_ends_last() {
-        let catalog = catalog(&[Line(
+        let catalog = catalog(&[TimelineSpec(
             "a",
             &[(1, 10)],
             &[(2, 11, 12), (3, 13, 14), (4, 11, 20)],
@@ -286,17 +298,21 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn an_idle_cluster_keeps_its_newer_images() {
-        let catalog = catalog(&[Line("a", &[(9, 10), (1, 10), (5, 10)], &[])]);
+    fn idle_cluster_keeps_its_newer_snapshots() {
+        let catalog = catalog(&[TimelineSpec("a", &[(9, 10), (1, 10), (5, 10)], &[])]);
         let expired =
-            catalog.clusters[0].outlived(Moment(10 * HOUR), Duration::from_secs(4 * 3600));
+            catalog.clusters[0].expired_objects(Moment(10 * HOUR), Duration::from_secs(4 * 3600));
         let times: Vec<_> = expired.iter().map(|object| object.time).collect();
         assert_eq!(times, [Moment(HOUR)]);
     }
 
     #[test]
     fn a_clock_that_jumps_forward_does_not_expire_the_history() {
-        let catalog = catalog(&[Line("a", &[(1, 10), (2, 20), (3, 30), (9000, 40)], &[])]);
+        let catalog = catalog(&[TimelineSpec(
+            "a",
+            &[(1, 10), (2, 20), (3, 30), (9000, 40)],
+            &[],
+        )]);
         let timelines = [&catalog.clusters[0].timelines[0]];
         let hour = Duration::from_secs(3600);
         let expired = expired(&timelines, Moment(9000 * HOUR), 3 * hour, hour);

@@ -34,7 +34,7 @@ pub(crate) struct Head {
     pub(crate) lineage: String,
     /// When the lineage started, by the logical clock.
     #[prost(int64, tag = "5")]
-    pub(crate) founded: i64,
+    pub(crate) lineage_start: i64,
     /// When a quorum last confirmed the writer's leadership, by the logical clock.
     #[prost(int64, tag = "6")]
     pub(crate) heartbeat: i64,
@@ -46,7 +46,7 @@ pub(crate) struct Head {
     pub(crate) end: u64,
     /// Every write that was acknowledged before this wall-clock time is at or before `end`.
     #[prost(int64, tag = "9")]
-    pub(crate) complete: i64,
+    pub(crate) complete_until: i64,
     /// Set if this timeline was started because a clone took over the previous one.
     #[prost(message, optional, tag = "10")]
     pub(crate) fork: Option<Fork>,
@@ -60,13 +60,13 @@ pub(crate) struct Fork {
     pub(crate) timeline: String,
     /// The last entry that both logs are known to share.
     #[prost(uint64, tag = "2")]
-    pub(crate) shared: u64,
+    pub(crate) last_shared: u64,
     /// [`Head::end`] of the original writer.
     #[prost(uint64, tag = "3")]
     pub(crate) end: u64,
     /// [`Head::complete`] of the original writer.
     #[prost(int64, tag = "4")]
-    pub(crate) complete: i64,
+    pub(crate) complete_until: i64,
     /// [`Head::heartbeat`] of the original writer.
     #[prost(int64, tag = "5")]
     pub(crate) heartbeat: i64,
@@ -107,7 +107,7 @@ impl Head {
         bytes.into()
     }
 
-    fn read(path: &str, bytes: &Bytes) -> Result<Self, Damaged> {
+    fn parse(path: &str, bytes: &Bytes) -> Result<Self, Damaged> {
         let head = Self::decode(checked_content(path, bytes)?);
         let head = head.map_err(|error| Damaged::new(path, error.to_string()))?;
         if head.path() != path {
@@ -145,7 +145,7 @@ impl Heads {
     pub fn new(objects: impl IntoIterator<Item = (String, Bytes)>) -> Self {
         let mut heads = Self::default();
         for (path, bytes) in objects {
-            match Head::read(&path, &bytes) {
+            match Head::parse(&path, &bytes) {
                 Ok(head) => heads.valid.push(head),
                 Err(damaged) => heads.damaged.push(damaged),
             }
@@ -153,14 +153,14 @@ impl Heads {
         heads
     }
 
-    pub(crate) fn of<'a>(&'a self, timeline: &'a str) -> impl Iterator<Item = &'a Head> {
+    pub(crate) fn for_timeline<'a>(&'a self, timeline: &'a str) -> impl Iterator<Item = &'a Head> {
         let heads = self.valid.iter();
         heads.filter(move |head| head.timeline == timeline)
     }
 
     /// The head of a timeline's most recent leader.
     pub(crate) fn latest<'a>(&'a self, timeline: &'a str) -> Option<&'a Head> {
-        let heads = self.of(timeline);
+        let heads = self.for_timeline(timeline);
         heads.max_by_key(|head| (head.term, head.heartbeat, head.writer))
     }
 
@@ -169,7 +169,7 @@ impl Heads {
         let forks = self.valid.iter().filter_map(|head| head.fork.as_ref());
         forks
             .filter(|fork| fork.timeline == timeline)
-            .min_by_key(|fork| fork.shared)
+            .min_by_key(|fork| fork.last_shared)
     }
 }
 

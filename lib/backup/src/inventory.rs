@@ -14,8 +14,8 @@ use crate::catalog::{Cluster, Timeline};
 use crate::head::{Head, Heads};
 use crate::moment::Moment;
 use crate::object::Object;
-use crate::plan::{Plan, Refusal, Source};
-use crate::recipe::{NoRecipe, Recipe, Target};
+use crate::plan::{Plan, RestoreError, Source};
+use crate::recipe::{NoRecipe, Recipe, RestorePoint};
 use crate::segment::Damaged;
 use crate::timestamps::PRECISION;
 
@@ -45,7 +45,7 @@ pub struct Summary {
     /// Whether it is from a cluster that ran only while an older one with the same id was alive.
     pub is_clone: bool,
     pub(crate) lineage: String,
-    pub(crate) founded: i64,
+    pub(crate) lineage_start: i64,
     pub(crate) heartbeat: i64,
     /// The last entry that was uploaded, whether or not it is still there.
     pub(crate) end: u64,
@@ -68,12 +68,19 @@ impl Inventory {
         let mut timelines: Vec<_> = timelines.into_iter().map(summary).collect();
         timelines.sort_by_cached_key(|it| {
             let it = it.original();
-            (it.founded, it.lineage.clone(), it.last(), it.heartbeat)
+            (
+                it.lineage_start,
+                it.lineage.clone(),
+                it.last(),
+                it.heartbeat,
+            )
         });
-        let lives = lifetimes(&timelines);
+        let lineage_lifetimes = lifetimes(&timelines);
         for it in &mut timelines {
-            let own = lives[&it.lineage];
-            it.is_clone = lives.values().any(|older| is_clone_of(own, *older));
+            let own = lineage_lifetimes[&it.lineage];
+            it.is_clone = lineage_lifetimes
+                .values()
+                .any(|older| is_clone_of(own, *older));
         }
         Self {
             cluster: cluster.id,
@@ -101,32 +108,36 @@ impl Inventory {
     ///
     /// # Errors
     /// If the state is not in the backup, or if several timelines could be meant.
-    pub fn plan(&self, target: Target, timeline: Option<&str>) -> Result<Plan, Refusal> {
+    pub fn plan(&self, point: RestorePoint, timeline: Option<&str>) -> Result<Plan, RestoreError> {
         let Some(name) = timeline else {
-            return self.plan_by_default(target);
+            return self.plan_by_default(point);
         };
         let mut timelines = self.timelines.iter();
-        let found = timelines.find(|it| it.name() == name || it.timeline.path == name);
-        let found = found.ok_or_else(|| Refusal::NoTimeline(name.to_owned()))?;
-        self.plan_among(&[found], target)
+        let found =
+            timelines.find(|summary| summary.name() == name || summary.timeline.path == name);
+        let found = found.ok_or_else(|| RestoreError::NoTimeline(name.to_owned()))?;
+        self.plan_among(&[found], point)
     }
 
     /// The timelines that a restore uses unless it is given a name, oldest first.
     pub(crate) fn eligible(&self) -> Vec<&Summary> {
-        let timelines = self.timelines.iter().filter(|it| !it.is_clone);
+        let timelines = self.timelines.iter().filter(|summary| !summary.is_clone);
         timelines.map(Summary::original).collect()
     }
 
-    fn plan_by_default(&self, target: Target) -> Result<Plan, Refusal> {
+    fn plan_by_default(&self, point: RestorePoint) -> Result<Plan, RestoreError> {
         let eligible = self.eligible();
         let newest = *eligible.last().ok_or(NoRecipe::Empty)?;
-        self.check_unrivaled(newest)?;
-        let mut plan = self.plan_among(&eligible, target)?;
-        let mut chosen = eligible.iter().filter(|it| it.name() == plan.timeline);
+        self.check_no_concurrent_cluster(newest)?;
+        let mut plan = self.plan_among(&eligible, point)?;
+        let mut chosen = eligible
+            .iter()
+            .filter(|summary| summary.name() == plan.timeline);
         let chosen = chosen.next().expect("the plan is from one of them");
-        self.check_unrivaled(chosen)?;
+        self.check_no_concurrent_cluster(chosen)?;
         let others = self.timelines.iter();
-        let others = others.filter(|it| it.lineage != chosen.lineage && !it.is_empty());
+        let others =
+            others.filter(|summary| summary.lineage != chosen.lineage && !summary.is_empty());
         let others: Vec<_> = others.map(Summary::name).collect();
         if !others.is_empty() {
             plan.warnings.push(format!(
@@ -140,10 +151,13 @@ impl Inventory {
     }
 
     /// Fails if another eligible timeline was written by a cluster that ran at the same time.
-    pub(crate) fn check_unrivaled(&self, own: &Summary) -> Result<(), Refusal> {
-        let lives = lifetimes(&self.timelines);
-        let is_rival = |other: &&Summary| {
-            let (a, b) = (lives[&own.lineage], lives[&other.lineage]);
+    pub(crate) fn check_no_concurrent_cluster(&self, own: &Summary) -> Result<(), RestoreError> {
+        let lineage_lifetimes = lifetimes(&self.timelines);
+        let is_conflicting = |other: &&Summary| {
+            let (a, b) = (
+                lineage_lifetimes[&own.lineage],
+                lineage_lifetimes[&other.lineage],
+            );
             let is_concurrent = if other.lineage == own.lineage {
                 other.name() != own.name() && own.has_diverged_from(other)
             } else {
@@ -152,26 +166,39 @@ impl Inventory {
             // Deleting a rival's directory resolves the conflict, even if its head stays.
             is_concurrent && !other.is_empty()
         };
-        match self.eligible().into_iter().rfind(is_rival) {
-            Some(rival) => Err(Refusal::Rivals(own.name().into(), rival.name().into())),
+        match self.eligible().into_iter().rfind(is_conflicting) {
+            Some(conflicting) => Err(RestoreError::Rivals(
+                own.name().into(),
+                conflicting.name().into(),
+            )),
             None => Ok(()),
         }
     }
 
-    fn plan_among(&self, timelines: &[&Summary], target: Target) -> Result<Plan, Refusal> {
-        let at = match target {
-            Target::Newest => timelines.iter().rposition(|it| it.has_image(|_| true)),
-            Target::Revision(revision) => find_revision(timelines, revision)?,
-            Target::Moment(time) => {
+    fn plan_among(
+        &self,
+        timelines: &[&Summary],
+        point: RestorePoint,
+    ) -> Result<Plan, RestoreError> {
+        let at = match point {
+            RestorePoint::Newest => timelines
+                .iter()
+                .rposition(|summary| summary.has_image(|_| true)),
+            RestorePoint::Revision(revision) => find_revision(timelines, revision)?,
+            RestorePoint::Moment(time) => {
                 check_clock(timelines, time)?;
-                let has_time = |it: &&Summary| it.has_image(|image| image.time <= time);
+                let has_time =
+                    |summary: &&Summary| summary.has_image(|snapshot| snapshot.time <= time);
                 timelines.iter().rposition(has_time)
             }
         };
         let find = |timelines: &[&Summary]| {
-            let timelines = timelines.iter().map(|it| it.timeline.clone()).collect();
+            let timelines = timelines
+                .iter()
+                .map(|summary| summary.timeline.clone())
+                .collect();
             let id = self.cluster;
-            Recipe::find(&Cluster { id, timelines }, target)
+            Recipe::find(&Cluster { id, timelines }, point)
         };
         let Some(at) = at else {
             return Err(find(timelines).err().unwrap_or(NoRecipe::Empty).into());
@@ -183,8 +210,8 @@ impl Inventory {
             complete: chosen.complete,
             next: later.first().map(|next| &next.timeline),
         };
-        let mut plan = Plan::new(self.cluster, &source, find(&[chosen])?, target);
-        if matches!(target, Target::Moment(_)) && chosen.complete.is_none() {
+        let mut plan = Plan::new(self.cluster, &source, find(&[chosen])?, point);
+        if matches!(point, RestorePoint::Moment(_)) && chosen.complete.is_none() {
             plan.warnings.push(format!(
                 "timeline {} was written by version 0.1.0 (it has no head object), so its \
                  timestamps are upload times; a restore by --time may omit writes made shortly \
@@ -192,8 +219,8 @@ impl Inventory {
                 plan.timeline
             ));
         }
-        if let (Target::Newest, Some(newest)) = (target, later.last()) {
-            let refusal = Refusal::NoImage {
+        if let (RestorePoint::Newest, Some(newest)) = (point, later.last()) {
+            let refusal = RestoreError::NoImage {
                 newest: newest.name().to_owned(),
                 older: chosen.name().to_owned(),
             };
@@ -212,31 +239,34 @@ impl Summary {
         let path = timeline.path.clone();
         let head = heads.latest(&path);
         // Writers of version 0.1.0 have no head, so only their objects show when they were alive.
-        let announced = heads.of(&path).map(|head| head.announced.index).max();
+        let announced = heads
+            .for_timeline(&path)
+            .map(|head| head.announced.index)
+            .max();
         let objects = || timeline.images.iter().chain(&timeline.segments);
         let unannounced = objects().filter(|object| Some(object.last()) > announced);
         let written = unannounced.map(|object| object.time.0).max();
-        let started = Timeline::started(&path).or_else(|| objects().map(|it| it.time).min());
-        let founded = head.map_or(started.unwrap_or_default().0, |head| head.founded);
+        let started = Timeline::start_time(&path).or_else(|| objects().map(|it| it.time).min());
+        let lineage_start = head.map_or(started.unwrap_or_default().0, |head| head.lineage_start);
         let heartbeat = written.max(head.map(|head| head.heartbeat));
-        let complete = |head: &Head| Moment(head.complete.max(written.unwrap_or(i64::MIN)));
+        let complete = |head: &Head| Moment(head.complete_until.max(written.unwrap_or(i64::MIN)));
         let mut summary = Self {
             complete: head.map(complete),
             is_clone: false,
             lineage: head.map_or_else(|| path.clone(), |head| head.lineage.clone()),
-            founded,
-            heartbeat: heartbeat.unwrap_or(founded).max(founded),
+            lineage_start,
+            heartbeat: heartbeat.unwrap_or(lineage_start).max(lineage_start),
             end: head.map_or(0, |head| head.end),
             before_fork: None,
             timeline,
         };
         if let Some(fork) = heads.fork_of(&path) {
             let mut original = summary.clone();
-            let is_shared = |object: &Object| object.last() <= fork.shared;
+            let is_shared = |object: &Object| object.last() <= fork.last_shared;
             original.timeline.images.retain(is_shared);
             original.timeline.segments.retain(is_shared);
             original.end = fork.end;
-            original.complete = Some(Moment(fork.complete));
+            original.complete = Some(Moment(fork.complete_until));
             original.heartbeat = fork.heartbeat;
             summary.before_fork = Some(Box::new(original));
         }
@@ -251,8 +281,8 @@ impl Summary {
 
     /// The first entry that was uploaded after the oldest image and is no longer there.
     pub fn missing(&self) -> Option<u64> {
-        let image = self.timeline.images.first()?;
-        self.timeline.missing_after(image.last(), self.end)
+        let snapshot = self.timeline.images.first()?;
+        self.timeline.missing_after(snapshot.last(), self.end)
     }
 
     pub(crate) fn is_forked(&self) -> bool {
@@ -266,11 +296,14 @@ impl Summary {
     /// Whether two timelines of one lineage cannot both be from one cluster. That happens if a
     /// copy of the cluster continues a timeline that the original has left.
     fn has_diverged_from(&self, other: &Self) -> bool {
-        let life = |it: &Self| {
-            let started = Timeline::started(&it.timeline.path);
-            (started.map_or(it.founded, |time| time.0), it.heartbeat)
+        let lifetime = |summary: &Self| {
+            let started = Timeline::start_time(&summary.timeline.path);
+            (
+                started.map_or(summary.lineage_start, |time| time.0),
+                summary.heartbeat,
+            )
         };
-        let (a, b) = (life(self), life(other));
+        let (a, b) = (lifetime(self), lifetime(other));
         let ran_together = a.1.min(b.1) > a.0.max(b.0).saturating_add(CONCURRENT_MS);
         let is_outlived = b.1 > a.1.saturating_add(CONCURRENT_MS);
         ran_together || (is_outlived && other.last() < self.last())
@@ -299,17 +332,19 @@ struct Lifetime {
 }
 
 fn lifetimes(timelines: &[Summary]) -> BTreeMap<String, Lifetime> {
-    let mut lives = BTreeMap::<String, Lifetime>::new();
-    for it in timelines.iter().map(Summary::original) {
-        let life = lives.entry(it.lineage.clone()).or_insert(Lifetime {
-            first: it.founded,
-            last: it.heartbeat,
-            is_logical: true,
-        });
-        life.last = life.last.max(it.heartbeat);
-        life.is_logical &= it.complete.is_some();
+    let mut lineage_lifetimes = BTreeMap::<String, Lifetime>::new();
+    for summary in timelines.iter().map(Summary::original) {
+        let lifetime = lineage_lifetimes
+            .entry(summary.lineage.clone())
+            .or_insert(Lifetime {
+                first: summary.lineage_start,
+                last: summary.heartbeat,
+                is_logical: true,
+            });
+        lifetime.last = lifetime.last.max(summary.heartbeat);
+        lifetime.is_logical &= summary.complete.is_some();
     }
-    lives
+    lineage_lifetimes
 }
 
 fn overlap(older: Lifetime, newer: Lifetime) -> bool {
@@ -327,19 +362,19 @@ fn is_clone_of(own: Lifetime, older: Lifetime) -> bool {
 
 /// The newest timeline that has `revision`. A gap in one lineage is never filled from an older
 /// one, where the same revision has other data.
-fn find_revision(timelines: &[&Summary], revision: i64) -> Result<Option<usize>, Refusal> {
-    for (at, it) in timelines.iter().enumerate().rev() {
-        if !it.has_image(|image| image.revision <= revision) {
+fn find_revision(timelines: &[&Summary], revision: i64) -> Result<Option<usize>, RestoreError> {
+    for (at, summary) in timelines.iter().enumerate().rev() {
+        if !summary.has_image(|snapshot| snapshot.revision <= revision) {
             continue;
         }
-        let end = it.timeline.newest().expect("it has an image");
+        let end = summary.timeline.newest().expect("it has an image");
         if end.revision >= revision {
             return Ok(Some(at));
         }
-        let same_lineage = |other: &&&Summary| other.lineage == it.lineage;
+        let same_lineage = |other: &&&Summary| other.lineage == summary.lineage;
         let mut later = timelines[at + 1..].iter().filter(same_lineage);
-        if later.next().is_some() || it.end > end.last() {
-            return Err(Refusal::RevisionInGap {
+        if later.next().is_some() || summary.end > end.last() {
+            return Err(RestoreError::RevisionInGap {
                 wanted: revision,
                 before: end.revision,
             });
@@ -349,12 +384,12 @@ fn find_revision(timelines: &[&Summary], revision: i64) -> Result<Option<usize>,
 }
 
 /// Fails if the writers' clocks showed `time` twice.
-fn check_clock(timelines: &[&Summary], time: Moment) -> Result<(), Refusal> {
+fn check_clock(timelines: &[&Summary], time: Moment) -> Result<(), RestoreError> {
     let mut objects: Vec<_> = timelines
         .iter()
         .flat_map(|it| {
             let objects = it.timeline.images.iter().chain(&it.timeline.segments);
-            objects.map(|object| ((it.founded, object.last()), object))
+            objects.map(|object| ((it.lineage_start, object.last()), object))
         })
         .collect();
     objects.sort_by_key(|(order, object)| (*order, object.time));
@@ -363,7 +398,7 @@ fn check_clock(timelines: &[&Summary], time: Moment) -> Result<(), Refusal> {
         return Ok(());
     };
     match objects[at..].iter().rfind(|(_, it)| it.time <= time) {
-        Some((_, again)) => Err(Refusal::ClockWentBack {
+        Some((_, again)) => Err(RestoreError::ClockWentBack {
             time,
             first: objects[at.saturating_sub(1)].1.revision,
             second: again.revision,

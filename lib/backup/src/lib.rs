@@ -15,24 +15,26 @@
 #![forbid(unsafe_code)]
 
 mod catalog;
+mod compat;
 mod head;
 mod inventory;
 mod moment;
 mod object;
-mod place;
 mod plan;
 mod recipe;
 mod segment;
+mod storage;
 mod timestamps;
 pub mod writer;
 
+pub use self::compat::root::*;
 pub use catalog::{Catalog, Cluster, Timeline};
 pub use head::Heads;
 pub use inventory::{Inventory, Summary};
 pub use moment::Moment;
-pub use object::{Kind, Object, image_path, segment_path};
-pub use place::{Place, PlaceError, Upload};
-pub use plan::{Plan, Refusal};
-pub use recipe::{NoRecipe, Recipe, Target};
+pub use object::{Kind, Object, segment_path, snapshot_path};
+pub use plan::{Plan, RestoreError};
+pub use recipe::{NoRecipe, Recipe, RestorePoint};
 pub use segment::{Builder, Damaged, Mark, Segment, check_digest};
-pub use timestamps::{Now, Observation};
+pub use storage::{BackupTarget, BackupTargetError, Upload};
+pub use timestamps::{ClockReading, Observation};

@@ -9,7 +9,7 @@ use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 
 /// How a moment stands in a name: without colons, which some systems do not take.
-const IN_NAMES: &str = "%Y%m%dT%H%M%S%.3fZ";
+const NAME_FORMAT: &str = "%Y%m%dT%H%M%S%.3fZ";
 
 /// A moment by the clock of who wrote it down, in milliseconds since 1970.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -24,8 +24,8 @@ impl Moment {
     }
 
     /// The moment that was `passed` before.
-    pub fn before(self, passed: Duration) -> Self {
-        let ms = i64::try_from(passed.as_millis()).unwrap_or(i64::MAX);
+    pub fn before(self, duration: Duration) -> Self {
+        let ms = i64::try_from(duration.as_millis()).unwrap_or(i64::MAX);
         Self(self.0.saturating_sub(ms))
     }
 
@@ -35,12 +35,12 @@ impl Moment {
         Duration::from_millis(ms.unwrap_or_default())
     }
 
-    pub(crate) fn in_name(self) -> String {
-        self.timestamp().strftime(IN_NAMES).to_string()
+    pub(crate) fn to_name(self) -> String {
+        self.timestamp().strftime(NAME_FORMAT).to_string()
     }
 
     pub(crate) fn from_name(text: &str) -> Option<Self> {
-        let moment = DateTime::strptime(IN_NAMES, text).ok()?;
+        let moment = DateTime::strptime(NAME_FORMAT, text).ok()?;
         let moment = TimeZone::UTC.to_timestamp(moment).ok()?;
         Some(Self(moment.as_millisecond()))
     }
@@ -76,9 +76,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_stands_in_a_name_is_read_back() {
+    fn timestamps_round_trip_through_names_and_rfc_3339() {
         let moment = Moment(1_798_723_844_123);
-        assert_eq!(moment.in_name(), "20261231T133044.123Z");
+        assert_eq!(moment.to_name(), "20261231T133044.123Z");
         assert_eq!(Moment::from_name("20261231T133044.123Z"), Some(moment));
         assert_eq!(moment.to_string(), "2026-12-31T13:30:44.123Z");
         assert_eq!("2026-12-31T14:30:44.123+01:00".parse(), Ok(moment));

@@ -35,20 +35,20 @@ pub struct Object {
 }
 
 /// Where an image lies.
-pub fn image_path(timeline: &str, index: u64, revision: i64, time: Moment) -> String {
-    let time = time.in_name();
+pub fn snapshot_path(timeline: &str, index: u64, revision: i64, time: Moment) -> String {
+    let time = time.to_name();
     format!("{timeline}/image-{index:016}-r{revision}-{time}.db")
 }
 
 /// Where a segment lies.
 pub fn segment_path(timeline: &str, first: u64, last: u64, revision: i64, time: Moment) -> String {
-    let time = time.in_name();
+    let time = time.to_name();
     format!("{timeline}/log-{first:016}-{last:016}-r{revision}-{time}.pb")
 }
 
 impl Object {
     /// What the path says; none for what is not ours.
-    pub(crate) fn read(path: &str, bytes: u64) -> Option<Self> {
+    pub(crate) fn parse(path: &str, bytes: u64) -> Option<Self> {
         let (_, name) = path.rsplit_once('/')?;
         let (kind, rest) = if let Some(rest) = name.strip_prefix("image-") {
             let (index, rest) = rest.strip_suffix(".db")?.split_once("-r")?;
@@ -85,17 +85,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_says_what_is_in_the_object() {
+    fn object_names_round_trip_and_invalid_names_are_ignored() {
         let time = Moment(1_798_723_844_123);
         let path = segment_path("7/line", 12, 345, 99, time);
-        let object = Object::read(&path, 8).expect("it is ours");
+        let object = Object::parse(&path, 8).expect("it is ours");
         let kind = Kind::Segment {
             first: 12,
             last: 345,
         };
         assert_eq!((object.kind, object.revision), (kind, 99));
         assert_eq!((object.time, object.bytes), (time, 8));
-        let object = Object::read(&image_path("7/line", 12, 99, time), 8).expect("it is ours");
+        let object = Object::parse(&snapshot_path("7/line", 12, 99, time), 8).expect("it is ours");
         assert_eq!(
             (object.kind, object.last()),
             (Kind::Image { index: 12 }, 12)
@@ -107,7 +107,7 @@ mod tests {
             "7/line/image-1-r3-soon.db",
             "7/line/notes.txt",
         ] {
-            assert_eq!(Object::read(path, 8), None, "{path}");
+            assert_eq!(Object::parse(path, 8), None, "{path}");
         }
     }
 }

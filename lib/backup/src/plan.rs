@@ -10,13 +10,13 @@ use quorate_proto::raftpb::{Entry, EntryType};
 use crate::catalog::Timeline;
 use crate::moment::Moment;
 use crate::object::{Kind, Object};
-use crate::recipe::{NoRecipe, Recipe, Target};
-use crate::segment::{Damaged, Segment, Window};
+use crate::recipe::{NoRecipe, Recipe, RestorePoint};
+use crate::segment::{Damaged, Segment, UncertaintyWindow};
 use crate::timestamps::PRECISION;
 
 /// How far a healthy backup can be behind. A time this close after its end is restored with a
 /// warning; a later one is refused.
-const RECOVERY_POINT: Duration = Duration::from_secs(10);
+const BACKUP_LAG_MAX: Duration = Duration::from_secs(10);
 
 /// One restore. Load the recipe's image, pass its segments to [`Plan::select`] in order until
 /// [`Plan::is_done`], and then call [`Plan::finish`].
@@ -30,7 +30,7 @@ pub struct Plan {
     /// Reasons why the result may not be the state that the operator means.
     pub warnings: Vec<String>,
     cluster: u64,
-    target: Target,
+    point: RestorePoint,
     /// The last entry that the timeline is known to have had.
     end: u64,
     complete: Option<Moment>,
@@ -39,7 +39,7 @@ pub struct Plan {
     /// The last entry that was selected.
     index: u64,
     /// Whether an entry with a later timestamp than the target was seen.
-    is_past: bool,
+    is_past_point: bool,
     is_done: bool,
 }
 
@@ -47,7 +47,7 @@ pub struct Plan {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 #[expect(missing_docs, reason = "each message documents its variant")]
-pub enum Refusal {
+pub enum RestoreError {
     #[error(transparent)]
     NoRecipe(#[from] NoRecipe),
     #[error(transparent)]
@@ -112,17 +112,22 @@ pub(crate) struct Source<'a> {
 }
 
 impl Plan {
-    pub(crate) fn new(cluster: u64, timeline: &Source<'_>, recipe: Recipe, target: Target) -> Self {
+    pub(crate) fn new(
+        cluster: u64,
+        timeline: &Source<'_>,
+        recipe: Recipe,
+        point: RestorePoint,
+    ) -> Self {
         Self {
             timeline: timeline.name.to_owned(),
             warnings: Vec::new(),
             cluster,
-            target,
+            point,
             end: timeline.end,
             complete: timeline.complete,
             next: timeline.next.map(|next| next.images.first().cloned()),
             index: recipe.image.last(),
-            is_past: false,
+            is_past_point: false,
             is_done: false,
             recipe,
         }
@@ -133,7 +138,7 @@ impl Plan {
     ///
     /// # Errors
     /// If the segment is damaged, or its timestamps cannot decide about the target time.
-    pub fn select(&mut self, object: &Object, content: Bytes) -> Result<Segment, Refusal> {
+    pub fn select(&mut self, object: &Object, content: Bytes) -> Result<Segment, RestoreError> {
         let Kind::Segment { first, last } = object.kind else {
             return Err(Damaged::new(&object.path, "it is not a segment").into());
         };
@@ -142,7 +147,7 @@ impl Plan {
             return Err(Damaged::new(&object.path, "it belongs to another cluster").into());
         }
         segment.entries.retain(|entry| entry.index > self.index);
-        if let Target::Moment(time) = self.target {
+        if let RestorePoint::Moment(time) = self.point {
             let count = self.count_until(time, object, &segment, &windows)?;
             segment.entries.truncate(count);
         }
@@ -156,15 +161,18 @@ impl Plan {
         time: Moment,
         object: &Object,
         segment: &Segment,
-        windows: &[Window],
-    ) -> Result<usize, Refusal> {
-        let stamp = |entry: &Entry| segment.time_of(entry.index).unwrap_or(object.time);
-        let is_before = |entry: &&Entry| !self.is_past && stamp(entry) <= time;
+        windows: &[UncertaintyWindow],
+    ) -> Result<usize, RestoreError> {
+        let timestamp_of = |entry: &Entry| segment.time_of(entry.index).unwrap_or(object.time);
+        let is_before = |entry: &&Entry| !self.is_past_point && timestamp_of(entry) <= time;
         let count = segment.entries.iter().take_while(is_before).count();
         let later = &segment.entries[count..];
-        self.is_past |= !later.is_empty();
-        if later.iter().any(|it| time.since(stamp(it)) > PRECISION) {
-            return Err(Refusal::ClockWentBack {
+        self.is_past_point |= !later.is_empty();
+        if later
+            .iter()
+            .any(|it| time.since(timestamp_of(it)) > PRECISION)
+        {
+            return Err(RestoreError::ClockWentBack {
                 time,
                 first: self.recipe.image.revision,
                 second: object.revision,
@@ -178,9 +186,9 @@ impl Plan {
                     break;
                 }
                 Some(window) if is_client_write(entry) => {
-                    return Err(Refusal::UnknownTime {
+                    return Err(RestoreError::UnknownTime {
                         since: Moment(window.since),
-                        until: stamp(entry),
+                        until: timestamp_of(entry),
                     });
                 }
                 Some(_) => {}
@@ -199,22 +207,24 @@ impl Plan {
     ///
     /// # Errors
     /// If acknowledged writes are, or may be, missing from it.
-    pub fn finish(mut self, revision: i64, time: Moment) -> Result<Vec<String>, Refusal> {
-        if self.is_done || matches!(self.target, Target::Revision(wanted) if revision >= wanted) {
+    pub fn finish(mut self, revision: i64, time: Moment) -> Result<Vec<String>, RestoreError> {
+        if self.is_done
+            || matches!(self.point, RestorePoint::Revision(wanted) if revision >= wanted)
+        {
             return Ok(self.warnings);
         }
         if let Some(index) = self.recipe.missing {
-            return Err(Refusal::Gap { index, revision });
+            return Err(RestoreError::Gap { index, revision });
         }
         let last = self.recipe.segments.last().unwrap_or(&self.recipe.image);
         if last.last() < self.end {
             let index = last.last() + 1;
-            return Err(Refusal::Truncated { index, revision });
+            return Err(RestoreError::Truncated { index, revision });
         }
-        match self.target {
-            Target::Newest => {}
-            Target::Revision(_) => return Err(NoRecipe::TooNew { revision, time }.into()),
-            Target::Moment(wanted) => {
+        match self.point {
+            RestorePoint::Newest => {}
+            RestorePoint::Revision(_) => return Err(NoRecipe::TooNew { revision, time }.into()),
+            RestorePoint::Moment(wanted) => {
                 let complete = self.complete.unwrap_or(last.time).max(time);
                 if wanted > complete {
                     self.check_beyond_end(wanted, complete, revision)?;
@@ -229,24 +239,24 @@ impl Plan {
         wanted: Moment,
         complete: Moment,
         revision: i64,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), RestoreError> {
         // Without a head, an idle cluster cannot be told from a backup that has stopped.
         let may_be_idle = self.complete.is_none();
         let is_plausible = match &self.next {
-            Some(Some(image)) if may_be_idle && image.revision == revision => true,
-            Some(Some(image)) => {
-                return Err(Refusal::NoRecipe(NoRecipe::Between {
+            Some(Some(snapshot)) if may_be_idle && snapshot.revision == revision => true,
+            Some(Some(snapshot)) => {
+                return Err(RestoreError::NoRecipe(NoRecipe::Between {
                     end: complete,
                     end_revision: revision,
-                    begin: image.time,
-                    begin_revision: image.revision,
+                    begin: snapshot.time,
+                    begin_revision: snapshot.revision,
                 }));
             }
             Some(None) => may_be_idle,
-            None => may_be_idle || wanted.since(complete) <= RECOVERY_POINT,
+            None => may_be_idle || wanted.since(complete) <= BACKUP_LAG_MAX,
         };
         if !is_plausible {
-            return Err(Refusal::Incomplete { complete, revision });
+            return Err(RestoreError::Incomplete { complete, revision });
         }
         self.warnings.push(format!(
             "the backup is known to be complete only until {complete}; any write between then and \

@@ -6,7 +6,7 @@ use crate::object::Object;
 
 /// The state that is wanted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Target {
+pub enum RestorePoint {
     /// The last one.
     Newest,
     /// The one in which this revision was the newest.
@@ -76,14 +76,14 @@ impl Recipe {
     ///
     /// # Errors
     /// If none has.
-    pub fn find(cluster: &Cluster, target: Target) -> Result<Self, NoRecipe> {
-        let complete = || {
+    pub fn find(cluster: &Cluster, point: RestorePoint) -> Result<Self, NoRecipe> {
+        let restorable = || {
             let timelines = cluster.timelines.iter();
             timelines.filter(|timeline| !timeline.images.is_empty())
         };
-        let newest = complete().next_back().ok_or(NoRecipe::Empty)?;
+        let newest = restorable().next_back().ok_or(NoRecipe::Empty)?;
         let end = newest.newest().expect("it has an image");
-        let oldest = complete()
+        let oldest = restorable()
             .filter_map(|timeline| timeline.images.first())
             .next()
             .expect("there is one");
@@ -95,28 +95,35 @@ impl Recipe {
             revision: end.revision,
             time: end.time,
         };
-        match target {
-            Target::Newest => Ok(Self::after(
+        match point {
+            RestorePoint::Newest => Ok(Self::from_snapshot(
                 newest,
                 newest.images.last().expect("it has one"),
             )),
-            Target::Revision(revision) => {
+            RestorePoint::Revision(revision) => {
                 let mut may_be_newer = false;
-                for timeline in complete().rev() {
-                    let image = timeline.images.iter().rfind(|it| it.revision <= revision);
-                    let Some(image) = image else { continue };
+                for timeline in restorable().rev() {
+                    let snapshot = timeline
+                        .images
+                        .iter()
+                        .rfind(|candidate| candidate.revision <= revision);
+                    let Some(snapshot) = snapshot else { continue };
                     let end = timeline.newest().expect("it has an image");
                     if end.revision >= revision {
-                        return Ok(Self::after(timeline, image));
+                        return Ok(Self::from_snapshot(timeline, snapshot));
                     }
                     may_be_newer = true;
                 }
                 Err(if may_be_newer { too_new } else { too_old })
             }
-            Target::Moment(moment) => {
+            RestorePoint::Moment(moment) => {
                 let mut later: Option<&Object> = None;
-                for timeline in complete().rev() {
-                    let Some(image) = timeline.images.iter().rfind(|it| it.time <= moment) else {
+                for timeline in restorable().rev() {
+                    let Some(snapshot) = timeline
+                        .images
+                        .iter()
+                        .rfind(|candidate| candidate.time <= moment)
+                    else {
                         later = timeline.images.first();
                         continue;
                     };
@@ -128,7 +135,7 @@ impl Recipe {
                             begin: later.time,
                             begin_revision: later.revision,
                         }),
-                        _ => Ok(Self::after(timeline, image)),
+                        _ => Ok(Self::from_snapshot(timeline, snapshot)),
                     };
                 }
                 Err(too_old)
@@ -136,10 +143,10 @@ impl Recipe {
         }
     }
 
-    fn after(timeline: &Timeline, image: &Object) -> Self {
-        let (segments, missing) = timeline.after(image.last());
+    fn from_snapshot(timeline: &Timeline, snapshot: &Object) -> Self {
+        let (segments, missing) = timeline.segments_after(snapshot.last());
         Self {
-            image: image.clone(),
+            image: snapshot.clone(),
             segments: segments.into_iter().cloned().collect(),
             missing,
         }
@@ -149,50 +156,60 @@ impl Recipe {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::catalog::tests::{Line, catalog};
+    use crate::catalog::tests::{TimelineSpec, catalog};
 
     const HOUR: i64 = 3_600_000;
 
     /// Image and last entry that are taken, or why not.
-    fn found(target: Target) -> Result<(u64, u64), String> {
+    fn restore_range(point: RestorePoint) -> Result<(u64, u64), String> {
         let catalog = catalog(&[
-            Line(
+            TimelineSpec(
                 "a",
                 &[(1, 10), (3, 30)],
                 &[(2, 11, 20), (3, 21, 30), (4, 31, 50)],
             ),
             // The cluster was restored at revision 25, and went on.
-            Line("b", &[(6, 25)], &[(7, 26, 35)]),
+            TimelineSpec("b", &[(6, 25)], &[(7, 26, 35)]),
             // A new image is under way.
-            Line("c", &[], &[(9, 90, 95)]),
+            TimelineSpec("c", &[], &[(9, 90, 95)]),
         ]);
-        let recipe = Recipe::find(&catalog.clusters[0], target).map_err(|it| it.to_string())?;
+        let recipe = Recipe::find(&catalog.clusters[0], point).map_err(|it| it.to_string())?;
         let last = recipe.segments.last().unwrap_or(&recipe.image);
         Ok((recipe.image.last(), last.last()))
     }
 
     #[test]
-    fn the_nearest_image_of_the_latest_log_is_taken() {
-        assert_eq!(found(Target::Newest), Ok((25, 35)));
-        assert_eq!(found(Target::Revision(30)), Ok((25, 35)));
-        assert_eq!(found(Target::Revision(24)), Ok((10, 50)));
-        assert_eq!(found(Target::Revision(40)), Ok((30, 50)));
-        let hour = |hour: i64| found(Target::Moment(Moment(hour * HOUR)));
+    fn selects_the_nearest_snapshot_of_the_newest_timeline() {
+        assert_eq!(restore_range(RestorePoint::Newest), Ok((25, 35)));
+        assert_eq!(restore_range(RestorePoint::Revision(30)), Ok((25, 35)));
+        assert_eq!(restore_range(RestorePoint::Revision(24)), Ok((10, 50)));
+        assert_eq!(restore_range(RestorePoint::Revision(40)), Ok((30, 50)));
+        let hour = |hour: i64| restore_range(RestorePoint::Moment(Moment(hour * HOUR)));
         assert_eq!(hour(2), Ok((10, 50)));
         assert_eq!(hour(4), Ok((30, 50)));
         assert_eq!(hour(8), Ok((25, 35)), "nothing was written since");
     }
 
     #[test]
-    fn a_state_that_is_not_there_is_refused_with_what_is() {
+    fn unavailable_state_is_rejected_with_the_available_range() {
         let oldest = "the requested state is older than the backup, which starts at revision 10 \
                       (1970-01-01T01:00:00.000Z)";
-        assert_eq!(found(Target::Revision(9)), Err(oldest.to_owned()));
-        assert_eq!(found(Target::Moment(Moment(9))), Err(oldest.to_owned()));
+        assert_eq!(
+            restore_range(RestorePoint::Revision(9)),
+            Err(oldest.to_owned())
+        );
+        assert_eq!(
+            restore_range(RestorePoint::Moment(Moment(9))),
+            Err(oldest.to_owned())
+        );
         let end = "the requested state is newer than the backup, which ends at revision 35 \
                    (1970-01-01T07:00:00.000Z)";
-        assert_eq!(found(Target::Revision(51)), Err(end.to_owned()));
-        let error = found(Target::Moment(Moment(5 * HOUR))).expect_err("nobody knows");
+        assert_eq!(
+            restore_range(RestorePoint::Revision(51)),
+            Err(end.to_owned())
+        );
+        let error =
+            restore_range(RestorePoint::Moment(Moment(5 * HOUR))).expect_err("nobody knows");
         assert!(
             error.contains("stops at 1970-01-01T04:00:00.000Z (revision 50)"),
             "{error}"

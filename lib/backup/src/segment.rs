@@ -17,7 +17,7 @@ use crate::moment::Moment;
 const DIGEST_BYTES: usize = 32;
 
 /// The number of the entries' field.
-const ENTRIES: u32 = 3;
+const ENTRIES_TAG: u32 = 3;
 
 /// What a segment holds.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -49,7 +49,7 @@ pub struct Mark {
 
 /// Entries whose time is known only roughly: after `since`, and no later than their mark.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
-pub(crate) struct Window {
+pub(crate) struct UncertaintyWindow {
     #[prost(uint64, tag = "1")]
     first: u64,
     #[prost(uint64, tag = "2")]
@@ -58,7 +58,7 @@ pub(crate) struct Window {
     pub(crate) since: i64,
 }
 
-impl Window {
+impl UncertaintyWindow {
     pub(crate) fn contains(&self, index: u64) -> bool {
         (self.first..=self.last).contains(&index)
     }
@@ -68,7 +68,7 @@ impl Window {
 #[derive(Clone, PartialEq, prost::Message)]
 struct Extension {
     #[prost(message, repeated, tag = "5")]
-    windows: Vec<Window>,
+    windows: Vec<UncertaintyWindow>,
 }
 
 /// Why an object cannot be used.
@@ -105,7 +105,7 @@ impl Segment {
         bytes: Bytes,
         first: u64,
         last: u64,
-    ) -> Result<(Self, Vec<Window>), Damaged> {
+    ) -> Result<(Self, Vec<UncertaintyWindow>), Damaged> {
         let content = checked_content(path, &bytes)?;
         let damaged = |error: prost::DecodeError| Damaged::new(path, error.to_string());
         let extension = Extension::decode(content.clone()).map_err(damaged)?;
@@ -154,7 +154,7 @@ pub fn check_digest(path: &str, expected: &[u8], found: &[u8]) -> Result<(), Dam
 pub struct Builder {
     entries: Vec<u8>,
     marks: Vec<Mark>,
-    windows: Vec<Window>,
+    windows: Vec<UncertaintyWindow>,
     range: Option<(u64, u64)>,
 }
 
@@ -173,7 +173,7 @@ impl Builder {
             None => entry.index,
         };
         self.range = Some((first, entry.index));
-        prost::encoding::message::encode(ENTRIES, entry, &mut self.entries);
+        prost::encoding::message::encode(ENTRIES_TAG, entry, &mut self.entries);
     }
 
     /// Adds the next entry with its time, and with a lower bound if that time is imprecise.
@@ -189,7 +189,7 @@ impl Builder {
             (Some(since), Some(it)) if it.since == since.0 && it.last + 1 == index => {
                 it.last = index
             }
-            (Some(since), _) => self.windows.push(Window {
+            (Some(since), _) => self.windows.push(UncertaintyWindow {
                 first: index,
                 last: index,
                 since: since.0,
@@ -242,7 +242,7 @@ impl Builder {
 mod tests {
     use super::*;
 
-    fn built() -> Bytes {
+    fn sample_segment() -> Bytes {
         let mut builder = Builder::default();
         builder.mark(Moment(1));
         for index in 5..8 {
@@ -255,8 +255,8 @@ mod tests {
     }
 
     #[test]
-    fn a_segment_is_read_as_it_was_written() {
-        let segment = Segment::read("s", built(), 5, 7).expect("it is whole");
+    fn segment_round_trips() {
+        let segment = Segment::read("s", sample_segment(), 5, 7).expect("it is whole");
         assert_eq!(segment.cluster, 9);
         let times: Vec<_> = segment.marks.iter().map(|mark| mark.time).collect();
         assert_eq!(times, [5, 6, 7], "the first moment of each counts");
@@ -264,8 +264,8 @@ mod tests {
     }
 
     #[test]
-    fn each_changed_bit_and_each_cut_is_damage() {
-        let whole = built();
+    fn bit_flips_and_truncation_are_detected() {
+        let whole = sample_segment();
         for at in 0..whole.len() {
             let mut bytes = whole.to_vec();
             bytes[at] ^= 1;

@@ -17,12 +17,12 @@ const SAMPLES_MAX: usize = 32 << 10;
 
 /// A reading of both clocks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Now {
+pub struct ClockReading {
     pub(crate) wall: Moment,
     pub(crate) monotonic: Duration,
 }
 
-impl Now {
+impl ClockReading {
     /// `monotonic` counts from any fixed instant in the life of the process.
     pub fn new(wall: Moment, monotonic: Duration) -> Self {
         Self { wall, monotonic }
@@ -34,9 +34,9 @@ impl Now {
 #[non_exhaustive]
 pub struct Observation {
     /// The time before the status was read, and before the linearizable read if there was one.
-    pub before: Now,
+    pub before: ClockReading,
     /// The time after the status was read.
-    pub after: Now,
+    pub after: ClockReading,
     /// Whether a linearizable read (ReadIndex) succeeded between `before` and reading the status.
     pub is_confirmed: bool,
     /// The current term, if this member is the leader.
@@ -54,9 +54,9 @@ pub(crate) struct Sample {
     index: u64,
     pub(crate) revision: i64,
     /// None of them had been acknowledged at this time.
-    since: Option<Now>,
+    since: Option<ClockReading>,
     /// All of them had been applied at this time.
-    pub(crate) until: Now,
+    pub(crate) until: ClockReading,
 }
 
 /// The recent samples of one process.
@@ -64,30 +64,30 @@ pub(crate) struct Sample {
 pub(crate) struct Timestamps {
     samples: Vec<Sample>,
     /// The start of the last linearizable read.
-    confirmed: Option<Now>,
+    confirmed: Option<ClockReading>,
     /// The last time at which this member was not the leader of `term`.
-    elected: Option<Now>,
+    elected: Option<ClockReading>,
     term: Option<u64>,
-    previous: Option<Now>,
+    previous: Option<ClockReading>,
 }
 
 impl Timestamps {
-    pub(crate) fn record(&mut self, seen: &Observation) {
-        if seen.leader_term != self.term {
-            self.term = seen.leader_term;
-            self.elected = self.previous.or(Some(seen.before));
+    pub(crate) fn record(&mut self, observation: &Observation) {
+        if observation.leader_term != self.term {
+            self.term = observation.leader_term;
+            self.elected = self.previous.or(Some(observation.before));
         }
-        self.previous = Some(seen.before);
-        if seen.applied > self.applied() {
+        self.previous = Some(observation.before);
+        if observation.applied > self.applied() {
             self.samples.push(Sample {
-                index: seen.applied,
-                revision: seen.revision,
+                index: observation.applied,
+                revision: observation.revision,
                 since: self.confirmed,
-                until: seen.after,
+                until: observation.after,
             });
         }
-        if seen.is_confirmed {
-            self.confirmed = Some(seen.before);
+        if observation.is_confirmed {
+            self.confirmed = Some(observation.before);
         }
         if self.samples.len() >= SAMPLES_MAX {
             self.shrink();
@@ -106,7 +106,12 @@ impl Timestamps {
 
     /// The time of an applied entry, and its lower bound if that is not close. `floor` is the
     /// bound for entries that are older than this process.
-    pub(crate) fn of(&self, index: u64, term: u64, floor: Moment) -> (Moment, Option<Moment>) {
+    pub(crate) fn time_bounds(
+        &self,
+        index: u64,
+        term: u64,
+        floor: Moment,
+    ) -> (Moment, Option<Moment>) {
         let sample = self.sample(index).expect("only applied entries are copied");
         // No entry of a term is older than the election of its leader.
         let elected = self.elected.filter(|_| Some(term) == self.term);
@@ -120,7 +125,7 @@ impl Timestamps {
     }
 
     /// The last time at which no entry after `index` had been acknowledged.
-    pub(crate) fn complete(&self, index: u64) -> Option<Moment> {
+    pub(crate) fn complete_until(&self, index: u64) -> Option<Moment> {
         let next = self.sample(index + 1);
         let since = next.map_or(self.confirmed, |sample| sample.since);
         since.map(|since| since.wall)
@@ -144,7 +149,7 @@ impl Timestamps {
     }
 }
 
-fn is_precise(since: Now, until: Now) -> bool {
+fn is_precise(since: ClockReading, until: ClockReading) -> bool {
     until.monotonic.saturating_sub(since.monotonic) <= PRECISION
 }
 
@@ -158,7 +163,7 @@ mod tests {
         let last = 400_000;
         // Entry N is acknowledged at N * 100 ms.
         for index in 1..=last {
-            let now = Now::new(
+            let now = ClockReading::new(
                 Moment(index as i64 * 100),
                 Duration::from_millis(index * 100),
             );
@@ -173,7 +178,7 @@ mod tests {
         assert!(timestamps.samples.len() < SAMPLES_MAX);
         for index in 1..=last {
             let acknowledged = Moment(index as i64 * 100);
-            let (until, since) = timestamps.of(index, 1, Moment(0));
+            let (until, since) = timestamps.time_bounds(index, 1, Moment(0));
             let earliest = since.unwrap_or(until.before(PRECISION));
             assert!(earliest <= acknowledged && acknowledged <= until, "{index}");
             assert!(since.is_none() || index < last - 100_000, "{index}");

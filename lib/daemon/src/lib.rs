@@ -4,11 +4,13 @@
 //! Nothing here knows what the process is for.
 #![forbid(unsafe_code)]
 
+mod compat;
+pub mod http_endpoints;
 pub mod log;
 #[cfg(not(madsim))]
 pub mod notify;
 #[cfg(not(madsim))]
 pub mod open_files;
-pub mod pages;
 #[cfg(not(madsim))]
 pub mod profile;
+pub use self::compat::root::*;

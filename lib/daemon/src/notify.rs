@@ -7,11 +7,11 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 use tracing::{error, info};
 
 /// The variable that a unit of `Type=notify` is started with.
-const SOCKET: &str = "NOTIFY_SOCKET";
+const SOCKET_VARIABLE: &str = "NOTIFY_SOCKET";
 
 /// The member is ready; nothing happens unless a service manager waits for that.
 pub fn ready() {
-    let Some(socket) = std::env::var_os(SOCKET).filter(|socket| !socket.is_empty()) else {
+    let Some(socket) = std::env::var_os(SOCKET_VARIABLE).filter(|socket| !socket.is_empty()) else {
         return;
     };
     info!("notifying init daemon");

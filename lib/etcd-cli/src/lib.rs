@@ -10,5 +10,6 @@
 #![forbid(unsafe_code)]
 
 pub mod cobra;
+mod compat;
 pub mod go;
 pub mod table;

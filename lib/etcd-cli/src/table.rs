@@ -15,9 +15,9 @@ pub fn draw(columns: &[&str], rows: &[Vec<String>]) -> String {
     };
     let line = |cells: Vec<String>| format!("│ {} │\n", cells.join(" │ "));
 
-    let names = columns.iter().zip(&widths);
-    let names = names.map(|(name, width)| format!("{name:^width$}"));
-    let mut text = border("┌", "┬", "┐") + &line(names.collect());
+    let headers = columns.iter().zip(&widths);
+    let headers = headers.map(|(name, width)| format!("{name:^width$}"));
+    let mut text = border("┌", "┬", "┐") + &line(headers.collect());
     if !rows.is_empty() {
         text += &border("├", "┼", "┤");
     }
@@ -64,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn names_stand_in_the_middle_and_cells_at_the_right() {
+    fn headers_are_centered_and_cells_are_right_aligned() {
         let rows = [vec!["127.0.0.1:41361".into(), "2587454935".into()]];
         let expected = "\
 ┌─────────────────┬────────────┐

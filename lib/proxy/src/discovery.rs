@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use quorate_etcd_cli::cobra::{Arguments, Flag, Kind};
-use quorate_net::srv::{Directory, service_name};
+use quorate_net::srv::{SrvResolver, service_name};
 use tokio::net::TcpStream;
 use tracing::{info, warn};
 
@@ -33,7 +33,7 @@ pub(super) const INSECURE: Flag = Flag::new(
 );
 
 /// How long a member that is tried may take.
-const DIAL_MAX: Duration = Duration::from_secs(5);
+const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The members' URLs: those that DNS lists and may be used, or `--endpoints`.
 pub(super) async fn endpoints(values: &Arguments) -> Result<Vec<String>, String> {
@@ -42,12 +42,12 @@ pub(super) async fn endpoints(values: &Arguments) -> Result<Vec<String>, String>
         return Ok(values.list("endpoints"));
     }
     let name = values.text("discovery-srv-name");
-    let listed = listed(&Directory::system(), domain, name).await?;
-    info!("srv-server" = domain, endpoints = ?listed, "discovered cluster from SRV");
+    let discovered = lookup_srv(&SrvResolver::system(), domain, name).await?;
+    info!("srv-server" = domain, endpoints = ?discovered, "discovered cluster from SRV");
     let usable = if values.is_set("insecure-discovery") {
-        listed
+        discovered
     } else {
-        tried(domain, listed).await
+        validate_endpoints(domain, discovered).await
     };
     if usable.is_empty() {
         return Ok(values.list("endpoints"));
@@ -56,14 +56,18 @@ pub(super) async fn endpoints(values: &Arguments) -> Result<Vec<String>, String>
 }
 
 /// What both services have.
-async fn listed(directory: &Directory, domain: &str, name: &str) -> Result<Vec<String>, String> {
+async fn lookup_srv(
+    resolver: &SrvResolver,
+    domain: &str,
+    name: &str,
+) -> Result<Vec<String>, String> {
     let (mut endpoints, mut errors) = (Vec::new(), Vec::new());
     for (is_tls, scheme) in [(true, "https"), (false, "http")] {
         let service = service_name("etcd-client", is_tls, name);
-        match directory.places(&service, domain).await {
-            Ok(places) => endpoints.extend(places.into_iter().map(|place| {
-                let host = place.host.strip_suffix('.').unwrap_or(&place.host);
-                format!("{scheme}://{host}:{}", place.port)
+        match resolver.lookup(&service, domain).await {
+            Ok(records) => endpoints.extend(records.into_iter().map(|record| {
+                let host = record.host.strip_suffix('.').unwrap_or(&record.host);
+                format!("{scheme}://{host}:{}", record.port)
             })),
             Err(error) => errors.push(error.to_string()),
         }
@@ -75,16 +79,16 @@ async fn listed(directory: &Directory, domain: &str, name: &str) -> Result<Vec<S
 }
 
 /// Those that are spoken to by TLS and take connections. Whose certificate they have is seen when they are used.
-async fn tried(domain: &str, endpoints: Vec<String>) -> Vec<String> {
+async fn validate_endpoints(domain: &str, endpoints: Vec<String>) -> Vec<String> {
     let (mut usable, mut errors) = (Vec::new(), Vec::new());
     for endpoint in &endpoints {
         let Some(address) = endpoint.strip_prefix("https://") else {
             errors.push(format!("{endpoint:?} is insecure"));
             continue;
         };
-        let late = std::io::ErrorKind::TimedOut.into();
-        let dialled = tokio::time::timeout(DIAL_MAX, TcpStream::connect(address)).await;
-        match dialled.unwrap_or(Err(late)) {
+        let timed_out = std::io::ErrorKind::TimedOut.into();
+        let dialed = tokio::time::timeout(DIAL_TIMEOUT, TcpStream::connect(address)).await;
+        match dialed.unwrap_or(Err(timed_out)) {
             Ok(_) => usable.push(endpoint.clone()),
             Err(error) => errors.push(format!("{endpoint:?} failed to dial ({error})")),
         }
@@ -109,49 +113,49 @@ mod tests {
     use super::*;
     use crate::name_server::Zone;
 
-    fn texts(endpoints: &[&str]) -> Vec<String> {
+    fn strings(endpoints: &[&str]) -> Vec<String> {
         endpoints.iter().map(|text| (*text).to_owned()).collect()
     }
 
     #[tokio::test]
-    async fn both_services_of_a_domain_are_listed() {
+    async fn lookup_returns_tls_and_plaintext_records() {
         let zone = Zone::default()
             .service("_etcd-client-ssl._tcp.plain.test.", 0, "a.test.", 1)
             .service("_etcd-client._tcp.plain.test.", 0, "b.test.", 2)
             .service("_etcd-client-blue._tcp.plain.test.", 0, "c.test.", 3);
         let server = zone.serve("127.0.0.1:0");
-        let directory = Directory::at(server);
+        let resolver = SrvResolver::at(server);
         assert_eq!(
-            listed(&directory, "plain.test", "").await,
-            Ok(texts(&["https://a.test:1", "http://b.test:2"]))
+            lookup_srv(&resolver, "plain.test", "").await,
+            Ok(strings(&["https://a.test:1", "http://b.test:2"]))
         );
         assert_eq!(
-            listed(&directory, "plain.test", "blue").await,
-            Ok(texts(&["http://c.test:3"]))
+            lookup_srv(&resolver, "plain.test", "blue").await,
+            Ok(strings(&["http://c.test:3"]))
         );
-        let nobody = listed(&directory, "nowhere.test", "").await.unwrap_err();
-        let words = format!(
+        let error = lookup_srv(&resolver, "nowhere.test", "").await.unwrap_err();
+        let message = format!(
             "dns lookup errors: lookup _etcd-client-ssl._tcp.nowhere.test on {server}: no such host and lookup \
              _etcd-client._tcp.nowhere.test on {server}: no such host"
         );
-        assert_eq!(nobody, words);
+        assert_eq!(error, message);
     }
 
     #[tokio::test]
-    async fn who_speaks_no_tls_or_is_not_there_is_left_out() {
+    async fn insecure_and_unreachable_endpoints_are_excluded() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let there = listener.local_addr().unwrap();
-        let gone = {
+        let reachable = listener.local_addr().unwrap();
+        let unreachable = {
             let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
             listener.local_addr().unwrap()
         };
-        let secure = format!("https://{there}");
+        let secure = format!("https://{reachable}");
         let endpoints = [
             &secure,
-            &format!("http://{there}"),
-            &format!("https://{gone}"),
+            &format!("http://{reachable}"),
+            &format!("https://{unreachable}"),
         ];
-        let usable = tried("plain.test", endpoints.map(Clone::clone).to_vec()).await;
+        let usable = validate_endpoints("plain.test", endpoints.map(Clone::clone).to_vec()).await;
         assert_eq!(usable, [secure]);
     }
 }

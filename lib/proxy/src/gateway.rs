@@ -17,7 +17,7 @@ use quorate_daemon::log::{self, LogLevel};
 use quorate_daemon::notify;
 use quorate_etcd_cli::cobra::{Arguments, Flag, Kind};
 use quorate_etcd_cli::go::duration;
-use quorate_net::rt::{ConnectionLimit, Stream, probe_silent};
+use quorate_net::rt::{ConnectionLimit, Stream, enable_tcp_keepalive};
 use tokio::net::TcpStream;
 use tracing::{info, warn};
 
@@ -54,23 +54,23 @@ pub(super) const FLAGS: &[Flag] = &[
 ];
 
 /// The port of an endpoint that names none.
-const PORT: u16 = 2379;
+const DEFAULT_PORT: u16 = 2379;
 /// What `--retry-delay=0` means.
 const RETRY_DELAY_DEFAULT: Duration = Duration::from_secs(300);
 
 /// Where connections may go.
 #[derive(Debug)]
-struct Remote {
+struct Backend {
     address: String,
     is_inactive: AtomicBool,
 }
 
 /// All endpoints.
 #[derive(Debug)]
-struct Remotes {
-    all: Vec<Remote>,
+struct BackendPool {
+    all: Vec<Backend>,
     /// The number of the next one; held during the search for an active one, so that none is skipped.
-    picked: Mutex<usize>,
+    next_index: Mutex<usize>,
     retry_delay: Duration,
 }
 
@@ -84,16 +84,16 @@ pub(super) fn run(values: &Arguments, arguments: &[String]) -> Result<(), String
     let listen = values.text("listen-addr");
     let found = runtime.block_on(discovery::endpoints(values))?;
     let endpoints: Vec<_> = found.iter().map(|endpoint| address(endpoint)).collect();
-    check(listen, &endpoints)?;
-    let remotes = Arc::new(Remotes {
-        all: endpoints.into_iter().map(Remote::new).collect(),
-        picked: Mutex::new(0),
-        retry_delay: match values.wait("retry-delay") {
+    validate_addresses(listen, &endpoints)?;
+    let pool = Arc::new(BackendPool {
+        all: endpoints.into_iter().map(Backend::new).collect(),
+        next_index: Mutex::new(0),
+        retry_delay: match values.duration("retry-delay") {
             Duration::ZERO => RETRY_DELAY_DEFAULT,
             delay => delay,
         },
     });
-    let served = runtime.block_on(serve(listen, remotes));
+    let served = runtime.block_on(serve(listen, pool));
     served.map_err(|error| format!("listen tcp {listen}: {error}"))
 }
 
@@ -108,12 +108,12 @@ fn address(endpoint: &str) -> String {
     if has_port {
         bare.to_owned()
     } else {
-        format!("{bare}:{PORT}")
+        format!("{bare}:{DEFAULT_PORT}")
     }
 }
 
 /// Refuses a gateway that would be its own endpoint, and what cannot be resolved.
-fn check(listen: &str, endpoints: &[String]) -> Result<(), String> {
+fn validate_addresses(listen: &str, endpoints: &[String]) -> Result<(), String> {
     let (host, _) = listen
         .rsplit_once(':')
         .ok_or_else(|| format!("failed to validate listen address: {listen}"))?;
@@ -138,27 +138,27 @@ fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
     Ok(address.to_socket_addrs()?.collect())
 }
 
-async fn serve(listen: &str, remotes: Arc<Remotes>) -> io::Result<()> {
+async fn serve(listen: &str, pool: Arc<BackendPool>) -> io::Result<()> {
     let listener = listener::bind(listen)?;
     // Each client also takes a connection to a member. Failing to open it would deactivate them all.
     let limit = ConnectionLimit::new("client", listener::client_descriptors() / 2);
-    let endpoints: Vec<_> = remotes.all.iter().map(|remote| &remote.address).collect();
+    let endpoints: Vec<_> = pool.all.iter().map(|backend| &backend.address).collect();
     info!(endpoints = ?endpoints, "ready to proxy client requests");
     notify::ready();
-    tokio::spawn(Arc::clone(&remotes).monitor());
+    tokio::spawn(Arc::clone(&pool).monitor());
     loop {
         let (client, _, permit) = limit.accept(&listener).await;
-        let remotes = Arc::clone(&remotes);
+        let pool = Arc::clone(&pool);
         tokio::spawn(async move {
-            carry(client, remotes).await;
+            forward(client, pool).await;
             drop(permit);
         });
     }
 }
 
 /// Carries bytes both ways until both sides have ended. A client is let go if there is no endpoint for it.
-async fn carry(mut client: Stream, remotes: Arc<Remotes>) {
-    let Some(mut member) = remotes.connect().await else {
+async fn forward(mut client: Stream, pool: Arc<BackendPool>) {
+    let Some(mut member) = pool.connect().await else {
         return;
     };
     let _ = client.set_nodelay(true);
@@ -167,7 +167,7 @@ async fn carry(mut client: Stream, remotes: Arc<Remotes>) {
     let _ = tokio::io::copy_bidirectional(&mut client, &mut member).await;
 }
 
-impl Remote {
+impl Backend {
     fn new(address: String) -> Self {
         Self {
             address,
@@ -180,19 +180,19 @@ impl Remote {
     }
 }
 
-impl Remotes {
+impl BackendPool {
     /// A connection to the next endpoint that takes one.
     async fn connect(&self) -> Option<TcpStream> {
-        while let Some(remote) = self.pick() {
-            match TcpStream::connect(&remote.address).await {
+        while let Some(backend) = self.pick() {
+            match TcpStream::connect(&backend.address).await {
                 Ok(stream) => {
-                    let probed = probe_silent(&(&stream).into());
+                    let probed = enable_tcp_keepalive(&(&stream).into());
                     return probed.is_ok().then_some(stream);
                 }
                 Err(error) => {
-                    remote.is_inactive.store(true, Ordering::Relaxed);
+                    backend.is_inactive.store(true, Ordering::Relaxed);
                     let interval = duration::format(self.retry_delay);
-                    warn!(address = remote.address, interval, %error, "deactivated endpoint");
+                    warn!(address = backend.address, interval, %error, "deactivated endpoint");
                 }
             }
         }
@@ -200,39 +200,42 @@ impl Remotes {
     }
 
     /// The next active one in turn.
-    fn pick(&self) -> Option<&Remote> {
-        let mut picked = self.picked.lock().unwrap_or_else(PoisonError::into_inner);
+    fn pick(&self) -> Option<&Backend> {
+        let mut next_index = self
+            .next_index
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         (0..self.all.len())
             .map(|_| {
-                let number = *picked % self.all.len();
-                *picked = number + 1;
-                &self.all[number]
+                let index = *next_index % self.all.len();
+                *next_index = index + 1;
+                &self.all[index]
             })
-            .find(|remote| remote.is_active())
+            .find(|backend| backend.is_active())
     }
 
     /// Tries the inactive ones each time the delay has passed.
     async fn monitor(self: Arc<Self>) {
         loop {
             tokio::time::sleep(self.retry_delay).await;
-            for number in 0..self.all.len() {
-                if !self.all[number].is_active() {
-                    tokio::spawn(Arc::clone(&self).retry(number));
+            for index in 0..self.all.len() {
+                if !self.all[index].is_active() {
+                    tokio::spawn(Arc::clone(&self).retry(index));
                 }
             }
         }
     }
 
-    async fn retry(self: Arc<Self>, number: usize) {
-        let remote = &self.all[number];
+    async fn retry(self: Arc<Self>, index: usize) {
+        let backend = &self.all[index];
         let interval = duration::format(self.retry_delay);
-        match TcpStream::connect(&remote.address).await {
+        match TcpStream::connect(&backend.address).await {
             Ok(_) => {
-                remote.is_inactive.store(false, Ordering::Relaxed);
-                info!(address = remote.address, "activated");
+                backend.is_inactive.store(false, Ordering::Relaxed);
+                info!(address = backend.address, "activated");
             }
             Err(error) => warn!(
-                address = remote.address,
+                address = backend.address,
                 interval,
                 %error,
                 "failed to activate endpoint (stay inactive for another interval)"
@@ -258,33 +261,33 @@ mod tests {
     }
 
     #[test]
-    fn connections_go_to_one_after_the_other_without_the_inactive() {
-        let remotes = Remotes {
+    fn round_robin_skips_inactive_endpoints() {
+        let pool = BackendPool {
             all: ["a", "b", "c"]
                 .into_iter()
-                .map(|name| Remote::new(name.to_owned()))
+                .map(|name| Backend::new(name.to_owned()))
                 .collect(),
-            picked: Mutex::new(0),
+            next_index: Mutex::new(0),
             retry_delay: RETRY_DELAY_DEFAULT,
         };
-        let pick = || remotes.pick().map(|remote| remote.address.clone());
-        let picked: Vec<_> = (0..4).filter_map(|_| pick()).collect();
-        assert_eq!(picked, ["a", "b", "c", "a"]);
-        remotes.all[1].is_inactive.store(true, Ordering::Relaxed);
-        let picked: Vec<_> = (0..3).filter_map(|_| pick()).collect();
-        assert_eq!(picked, ["c", "a", "c"]);
-        for remote in &remotes.all {
-            remote.is_inactive.store(true, Ordering::Relaxed);
+        let pick = || pool.pick().map(|backend| backend.address.clone());
+        let picks: Vec<_> = (0..4).filter_map(|_| pick()).collect();
+        assert_eq!(picks, ["a", "b", "c", "a"]);
+        pool.all[1].is_inactive.store(true, Ordering::Relaxed);
+        let picks: Vec<_> = (0..3).filter_map(|_| pick()).collect();
+        assert_eq!(picks, ["c", "a", "c"]);
+        for backend in &pool.all {
+            backend.is_inactive.store(true, Ordering::Relaxed);
         }
         assert_eq!(pick(), None);
     }
 
     #[test]
-    fn a_gateway_is_not_its_own_endpoint() {
+    fn invalid_and_self_referencing_addresses_are_rejected() {
         let own = ["127.0.0.1:23791".to_owned()];
-        assert!(check("127.0.0.1:23791", &own).is_err());
-        assert!(check("127.0.0.1:23790", &own).is_ok());
-        assert!(check("127.0.0.1:23790", &[]).is_err());
-        assert!(check("nothing", &own).is_err());
+        assert!(validate_addresses("127.0.0.1:23791", &own).is_err());
+        assert!(validate_addresses("127.0.0.1:23790", &own).is_ok());
+        assert!(validate_addresses("127.0.0.1:23790", &[]).is_err());
+        assert!(validate_addresses("nothing", &own).is_err());
     }
 }

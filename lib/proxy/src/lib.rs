@@ -22,12 +22,12 @@ use std::io::Write as _;
 use std::process::ExitCode;
 
 use quorate_daemon::log::print_last_message;
-use quorate_etcd_cli::cobra::{Arguments, Command, Parsed, Program};
+use quorate_etcd_cli::cobra::{Arguments, CliSpec, Command, Parsed};
 
 /// Runs until the process is ended; all of its arguments come with those that were read.
-type Run = fn(&Arguments, &[String]) -> Result<(), String>;
+type Handler = fn(&Arguments, &[String]) -> Result<(), String>;
 
-static PROGRAM: Program<Run> = Program {
+static CLI: CliSpec<Handler> = CliSpec {
     root: Command::group(
         "quorate",
         "",
@@ -36,16 +36,16 @@ static PROGRAM: Program<Run> = Program {
                 "gateway",
                 "gateway related command",
                 &[
-                    Command::<Run>::new("start", " [flags]", "start the gateway", gateway::run)
-                        .with(gateway::FLAGS),
+                    Command::<Handler>::new("start", " [flags]", "start the gateway", gateway::run)
+                        .with_flags(gateway::FLAGS),
                 ],
             ),
             Command::group(
                 "grpc-proxy",
                 "grpc-proxy related command",
                 &[
-                    Command::<Run>::new("start", " [flags]", "start the grpc proxy", grpc::run)
-                        .with(grpc::FLAGS),
+                    Command::<Handler>::new("start", " [flags]", "start the grpc proxy", grpc::run)
+                        .with_flags(grpc::FLAGS),
                 ],
             ),
         ],
@@ -57,10 +57,10 @@ static PROGRAM: Program<Run> = Program {
 /// Runs the sub-command that the arguments begin with, if there is one of that name.
 pub fn run(arguments: &[String]) -> Option<ExitCode> {
     let name = arguments.get(1)?;
-    if !PROGRAM.root.has(name) {
+    if !CLI.root.has_subcommand(name) {
         return None;
     }
-    Some(match PROGRAM.parse(&arguments[1..]) {
+    Some(match CLI.parse(&arguments[1..]) {
         Parsed::Help { about, usage } => {
             // A reader that closes the pipe has read enough.
             let _ = write!(std::io::stdout(), "{about}\n\n{usage}");

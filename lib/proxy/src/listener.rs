@@ -6,7 +6,7 @@ use quorate_daemon::open_files;
 use quorate_net::rt::{self, Bound, ListenOptions, Listener};
 
 /// Descriptors that clients cannot use: for connections to members, DNS and certificate files.
-const RESERVE: usize = 64;
+const RESERVED_DESCRIPTORS: usize = 64;
 
 /// Listens on `host:port`.
 pub(crate) fn bind(address: &str) -> io::Result<Listener> {
@@ -16,5 +16,5 @@ pub(crate) fn bind(address: &str) -> io::Result<Listener> {
 /// Raises the limit on open files and returns the descriptors that clients may use.
 pub(crate) fn client_descriptors() -> usize {
     let available = open_files::raise_limit().saturating_sub(open_files::count());
-    available - RESERVE.min(available / 2)
+    available - RESERVED_DESCRIPTORS.min(available / 2)
 }

@@ -2,7 +2,7 @@
 
 use quorate_proto::etcdserverpb as pb;
 
-use super::{Client, ClientError, Repeat};
+use super::{Client, ClientError, RetryPolicy};
 use crate::grpc::etcdserverpb::auth_client::AuthClient;
 
 macro_rules! calls {
@@ -11,7 +11,7 @@ macro_rules! calls {
             $(
                 $(#[$doc])*
                 pub async fn $name(&self, request: pb::$request) -> Result<pb::$response, ClientError> {
-                    self.call(Repeat::$repeat, |channel| {
+                    self.call(RetryPolicy::$repeat, |channel| {
                         let request = self.request(request.clone());
                         async move { AuthClient::new(channel).$name(request).await }
                     })
@@ -24,35 +24,35 @@ macro_rules! calls {
 
 calls! {
     /// Switches auth on. There must be a user `root` with the role `root`.
-    Never auth_enable(AuthEnableRequest) -> AuthEnableResponse;
+    AtMostOnce auth_enable(AuthEnableRequest) -> AuthEnableResponse;
     /// Switches auth off.
-    Never auth_disable(AuthDisableRequest) -> AuthDisableResponse;
+    AtMostOnce auth_disable(AuthDisableRequest) -> AuthDisableResponse;
     /// Whether auth is on, and its revision.
-    Safe auth_status(AuthStatusRequest) -> AuthStatusResponse;
+    Idempotent auth_status(AuthStatusRequest) -> AuthStatusResponse;
     /// Makes a user.
-    Never user_add(AuthUserAddRequest) -> AuthUserAddResponse;
+    AtMostOnce user_add(AuthUserAddRequest) -> AuthUserAddResponse;
     /// The roles of a user.
-    Safe user_get(AuthUserGetRequest) -> AuthUserGetResponse;
+    Idempotent user_get(AuthUserGetRequest) -> AuthUserGetResponse;
     /// The names of all users.
-    Safe user_list(AuthUserListRequest) -> AuthUserListResponse;
+    Idempotent user_list(AuthUserListRequest) -> AuthUserListResponse;
     /// Deletes a user.
-    Never user_delete(AuthUserDeleteRequest) -> AuthUserDeleteResponse;
+    AtMostOnce user_delete(AuthUserDeleteRequest) -> AuthUserDeleteResponse;
     /// Gives a user another password.
-    Never user_change_password(AuthUserChangePasswordRequest) -> AuthUserChangePasswordResponse;
+    AtMostOnce user_change_password(AuthUserChangePasswordRequest) -> AuthUserChangePasswordResponse;
     /// Gives a user a role.
-    Never user_grant_role(AuthUserGrantRoleRequest) -> AuthUserGrantRoleResponse;
+    AtMostOnce user_grant_role(AuthUserGrantRoleRequest) -> AuthUserGrantRoleResponse;
     /// Takes a role from a user.
-    Never user_revoke_role(AuthUserRevokeRoleRequest) -> AuthUserRevokeRoleResponse;
+    AtMostOnce user_revoke_role(AuthUserRevokeRoleRequest) -> AuthUserRevokeRoleResponse;
     /// Makes a role.
-    Never role_add(AuthRoleAddRequest) -> AuthRoleAddResponse;
+    AtMostOnce role_add(AuthRoleAddRequest) -> AuthRoleAddResponse;
     /// The permissions of a role.
-    Safe role_get(AuthRoleGetRequest) -> AuthRoleGetResponse;
+    Idempotent role_get(AuthRoleGetRequest) -> AuthRoleGetResponse;
     /// The names of all roles.
-    Safe role_list(AuthRoleListRequest) -> AuthRoleListResponse;
+    Idempotent role_list(AuthRoleListRequest) -> AuthRoleListResponse;
     /// Deletes a role.
-    Never role_delete(AuthRoleDeleteRequest) -> AuthRoleDeleteResponse;
+    AtMostOnce role_delete(AuthRoleDeleteRequest) -> AuthRoleDeleteResponse;
     /// Gives a role a permission.
-    Never role_grant_permission(AuthRoleGrantPermissionRequest) -> AuthRoleGrantPermissionResponse;
+    AtMostOnce role_grant_permission(AuthRoleGrantPermissionRequest) -> AuthRoleGrantPermissionResponse;
     /// Takes a permission from a role.
-    Never role_revoke_permission(AuthRoleRevokePermissionRequest) -> AuthRoleRevokePermissionResponse;
+    AtMostOnce role_revoke_permission(AuthRoleRevokePermissionRequest) -> AuthRoleRevokePermissionResponse;
 }

@@ -8,7 +8,7 @@ use quorate_proto::v3electionpb::{self, LeaderKey};
 use quorate_proto::v3lockpb;
 use tonic::{Response, Streaming};
 
-use super::{Client, ClientError, Repeat};
+use super::{Client, ClientError, RetryPolicy};
 use crate::grpc::v3electionpb::election_client::ElectionClient;
 use crate::grpc::v3lockpb::lock_client::LockClient;
 
@@ -20,7 +20,7 @@ impl Client {
         lease: i64,
     ) -> Result<v3lockpb::LockResponse, ClientError> {
         let request = v3lockpb::LockRequest { name, lease };
-        self.call(Repeat::Safe, |channel| {
+        self.call(RetryPolicy::Idempotent, |channel| {
             let request = self.request(request.clone());
             async move { LockClient::new(channel).lock(request).await }
         })
@@ -30,7 +30,7 @@ impl Client {
     /// Gives a lock back.
     pub async fn unlock(&self, key: Bytes) -> Result<v3lockpb::UnlockResponse, ClientError> {
         let request = v3lockpb::UnlockRequest { key };
-        self.call(Repeat::Safe, |channel| {
+        self.call(RetryPolicy::Idempotent, |channel| {
             let request = self.request(request.clone());
             async move { LockClient::new(channel).unlock(request).await }
         })
@@ -45,7 +45,7 @@ impl Client {
         value: Bytes,
     ) -> Result<v3electionpb::CampaignResponse, ClientError> {
         let request = v3electionpb::CampaignRequest { name, lease, value };
-        self.call(Repeat::Safe, |channel| {
+        self.call(RetryPolicy::Idempotent, |channel| {
             let request = self.request(request.clone());
             async move { ElectionClient::new(channel).campaign(request).await }
         })
@@ -60,7 +60,7 @@ impl Client {
         let request = v3electionpb::ResignRequest {
             leader: Some(leader),
         };
-        self.call(Repeat::Safe, |channel| {
+        self.call(RetryPolicy::Idempotent, |channel| {
             let request = self.request(request.clone());
             async move { ElectionClient::new(channel).resign(request).await }
         })
@@ -74,7 +74,9 @@ impl Client {
     ) -> Result<Streaming<v3electionpb::LeaderResponse>, ClientError> {
         let channel = self.any_connection().await?;
         let request = self.request(v3electionpb::LeaderRequest { name });
-        let answer = ElectionClient::new(channel).observe(request).await;
-        answer.map(Response::into_inner).map_err(ClientError::from)
+        let response = ElectionClient::new(channel).observe(request).await;
+        response
+            .map(Response::into_inner)
+            .map_err(ClientError::from)
     }
 }

@@ -11,17 +11,17 @@ use http::uri::InvalidUri;
 use hyper_util::rt::TokioIo;
 use tonic::transport::Channel;
 
-use super::security::{Carrier, Refusal, Security, Wish};
+use super::security::{BoxedStream, Security, TlsPolicy, TlsRejection};
 use super::target::{self, Target};
 use crate::rt::{Executor, Stream, TcpStream};
 
 /// A connection is not tested more often, whatever is asked for. etcd's members take a client that tests every other
 /// second for an attacker and end the connection, and with it a call that waits for a lock; Go's clients have the same
 /// bound.
-const TEST_INTERVAL_MIN: Duration = Duration::from_secs(10);
+const PING_INTERVAL_MIN: Duration = Duration::from_secs(10);
 
 /// How long an answer may take by default.
-const TEST_PATIENCE: Duration = Duration::from_secs(20);
+const DEFAULT_PING_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// One server's address.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,7 +29,7 @@ pub struct Endpoint {
     /// As the user gave it; shown in output.
     text: String,
     target: Target,
-    wish: Wish,
+    tls_policy: TlsPolicy,
 }
 
 /// Why an endpoint is not one, or cannot be reached.
@@ -69,14 +69,15 @@ impl FromStr for Endpoint {
     type Err = EndpointError;
 
     fn from_str(text: &str) -> Result<Self, EndpointError> {
-        let (target, wish) = target::parse(text).map_err(|expected| EndpointError::Malformed {
-            text: text.to_string(),
-            expected,
-        })?;
+        let (target, tls_policy) =
+            target::parse(text).map_err(|expected| EndpointError::Malformed {
+                text: text.to_string(),
+                expected,
+            })?;
         Ok(Self {
             text: text.to_string(),
             target,
-            wish,
+            tls_policy,
         })
     }
 }
@@ -85,7 +86,7 @@ impl FromStr for Endpoint {
 #[derive(Clone, Debug)]
 pub(super) struct Connection {
     pub(super) channel: Channel,
-    refusal: Refusal,
+    rejection: TlsRejection,
 }
 
 impl Endpoint {
@@ -96,42 +97,46 @@ impl Endpoint {
         keep_alive: Option<(Duration, Duration)>,
         security: &Security,
     ) -> Result<Connection, EndpointError> {
-        let place = self.target.place();
+        let authority = self.target.authority();
         let unreachable = |reason| self.unreachable(reason);
         // The scheme of the channel is that of tonic's own TLS; what requests say is the origin's.
-        let scheme = if security.is_tls(self.wish) {
+        let scheme = if security.is_tls(self.tls_policy) {
             "https"
         } else {
             "http"
         };
         let malformed = |error: &dyn fmt::Display| unreachable(error.to_string());
-        let origin = format!("{scheme}://{place}").parse();
-        let endpoint = Channel::from_shared(format!("http://{place}"))
+        let origin = format!("{scheme}://{authority}").parse();
+        let endpoint = Channel::from_shared(format!("http://{authority}"))
             .map_err(|error| malformed(&error))?
             .origin(origin.map_err(|error: InvalidUri| malformed(&error))?)
             .executor(Executor::new());
         let endpoint = match keep_alive {
-            Some((interval, patience)) if !interval.is_zero() => endpoint
-                .http2_keep_alive_interval(interval.max(TEST_INTERVAL_MIN))
-                .keep_alive_timeout(if patience.is_zero() {
-                    TEST_PATIENCE
+            Some((interval, ping_timeout)) if !interval.is_zero() => endpoint
+                .http2_keep_alive_interval(interval.max(PING_INTERVAL_MIN))
+                .keep_alive_timeout(if ping_timeout.is_zero() {
+                    DEFAULT_PING_TIMEOUT
                 } else {
-                    patience
+                    ping_timeout
                 }),
             _ => endpoint,
         };
         // Not tonic's own connector and time limit, which know tokio only.
-        let (target, wish, security) = (self.target.clone(), self.wish, security.clone());
-        let refusal = Refusal::default();
+        let (target, tls_policy, security) =
+            (self.target.clone(), self.tls_policy, security.clone());
+        let rejection = TlsRejection::default();
         // Of later connections it says nothing: the calls of this one may have been heard.
-        let mut first = Some(refusal.clone());
+        let mut first = Some(rejection.clone());
         let connector = tower::service_fn(move |_| {
             let (target, security) = (target.clone(), security.clone());
-            let noted = first.take().unwrap_or_default();
+            let slot = first.take().unwrap_or_default();
             async move {
                 let opened = async {
-                    let secure = |stream| security.secure(wish, target.host(), stream, noted);
-                    target.open_secured(wish, secure).await.map(TokioIo::new)
+                    let secure = |stream| security.secure(tls_policy, target.host(), stream, slot);
+                    target
+                        .open_secured(tls_policy, secure)
+                        .await
+                        .map(TokioIo::new)
                 };
                 let opened = tokio::time::timeout(timeout, opened).await;
                 opened.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
@@ -139,21 +144,21 @@ impl Endpoint {
         });
         let connected = endpoint.connect_with_connector(connector).await;
         let channel = connected.map_err(|error| unreachable(root_cause(&error)))?;
-        Ok(Connection { channel, refusal })
+        Ok(Connection { channel, rejection })
     }
 
     /// Reads a page that the server shows beside its calls.
     #[cfg(not(madsim))]
-    pub(super) async fn page(
+    pub(super) async fn http_get(
         &self,
         path: &str,
         security: &Security,
     ) -> Result<bytes::Bytes, EndpointError> {
         let read = async {
             let host = self.target.host();
-            let secure = |stream| security.secure_for_page(self.wish, host, stream);
-            let carrier = self.target.open_secured(self.wish, secure).await?;
-            crate::page::read(carrier, self.target.place(), path).await
+            let secure = |stream| security.secure_http1(self.tls_policy, host, stream);
+            let connection = self.target.open_secured(self.tls_policy, secure).await?;
+            crate::http_get::fetch(connection, self.target.authority(), path).await
         };
         let read = read.await.map_err(|error| root_cause(&*error));
         read.map(Response::into_body)
@@ -161,8 +166,8 @@ impl Endpoint {
     }
 
     /// Why a call was not heard there, if the server did not want the client.
-    pub(super) fn refused(&self, connection: &Connection) -> Option<EndpointError> {
-        let reason = connection.refusal.reason()?;
+    pub(super) fn rejection(&self, connection: &Connection) -> Option<EndpointError> {
+        let reason = connection.rejection.reason()?;
         Some(self.unreachable(reason))
     }
 
@@ -176,14 +181,15 @@ impl Endpoint {
 
 impl Target {
     /// Opens a connection and passes it to `secure`, which performs the TLS handshake if any.
-    async fn open_secured<F: Future<Output = io::Result<Carrier>>>(
+    async fn open_secured<F: Future<Output = io::Result<BoxedStream>>>(
         &self,
-        wish: Wish,
+        tls_policy: TlsPolicy,
         secure: impl FnOnce(Stream) -> F,
-    ) -> io::Result<Carrier> {
+    ) -> io::Result<BoxedStream> {
         match secure(self.open().await?).await {
             Err(error)
-                if wish == Wish::IfSupported && error.kind() == io::ErrorKind::Unsupported =>
+                if tls_policy == TlsPolicy::IfSupported
+                    && error.kind() == io::ErrorKind::Unsupported =>
             {
                 Ok(Box::pin(self.open().await?))
             }
@@ -218,7 +224,7 @@ impl Target {
     }
 
     /// What requests call the server.
-    fn place(&self) -> &str {
+    fn authority(&self) -> &str {
         match self {
             Self::Tcp(address) => address,
             Self::Unix(_) => "localhost",
@@ -227,20 +233,22 @@ impl Target {
 
     /// Whose certificate is expected there.
     fn host(&self) -> &str {
-        let place = match self {
+        let authority = match self {
             Self::Tcp(address) => address,
             // As in etcd, what follows the last slash.
             Self::Unix(path) => path.rsplit('/').next().unwrap_or_default(),
         };
-        place.rsplit_once(':').map_or(place, |(host, _)| host)
+        authority
+            .rsplit_once(':')
+            .map_or(authority, |(host, _)| host)
     }
 }
 
 /// tonic wraps the operating system's words several times.
 fn root_cause(error: &dyn std::error::Error) -> String {
     let mut cause = error;
-    while let Some(deeper) = cause.source() {
-        cause = deeper;
+    while let Some(source) = cause.source() {
+        cause = source;
     }
     cause.to_string()
 }
@@ -250,7 +258,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_etcdctl_takes_is_taken() {
+    fn etcdctl_endpoint_formats_are_accepted() {
         for text in [
             "127.0.0.1:2379",
             "http://localhost:2379",
@@ -275,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_named() {
+    fn parse_errors_name_the_expected_format() {
         for (text, expected) in [
             ("localhost", "host:port"),
             ("https://a", "host:port"),

@@ -34,7 +34,7 @@ impl From<Status> for ClientError {
 
 /// A connection that breaks is `Unavailable` to Go's clients, however it breaks. tonic has `Unknown` for some ways, such as
 /// a server that restarts between two calls by TLS.
-pub(super) fn as_in_go(status: Status) -> Status {
+pub(super) fn normalize_status(status: Status) -> Status {
     let source = status.source();
     let is_broken = source.is_some_and(|source| source.is::<tonic::transport::Error>());
     if is_broken && status.code() == Code::Unknown {
@@ -45,10 +45,10 @@ pub(super) fn as_in_go(status: Status) -> Status {
 
 impl ClientError {
     /// Whether the same call may be sent again.
-    pub(super) fn may_repeat(&self, is_safe: bool) -> bool {
+    pub(super) fn is_retryable(&self, is_idempotent: bool) -> bool {
         match self {
             Self::Connect(_) => true,
-            Self::Status(status) => is_safe && status.code() == Code::Unavailable,
+            Self::Status(status) => is_idempotent && status.code() == Code::Unavailable,
             Self::NoEndpoints | Self::Token | Self::Deadline => false,
         }
     }
@@ -79,9 +79,9 @@ mod tests {
     use crate::grpc::etcdserverpb::kv_client::KvClient;
 
     /// A connection whose other end is gone, which only a write notices.
-    struct Broken;
+    struct BrokenStream;
 
-    impl AsyncRead for Broken {
+    impl AsyncRead for BrokenStream {
         fn poll_read(
             self: Pin<&mut Self>,
             _: &mut Context<'_>,
@@ -91,7 +91,7 @@ mod tests {
         }
     }
 
-    impl AsyncWrite for Broken {
+    impl AsyncWrite for BrokenStream {
         fn poll_write(
             self: Pin<&mut Self>,
             _: &mut Context<'_>,
@@ -110,24 +110,24 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_connection_that_breaks_while_a_call_is_sent_is_unavailable() {
-        let connector = tower::service_fn(async |_| Ok::<_, io::Error>(TokioIo::new(Broken)));
+    async fn broken_connection_maps_to_unavailable() {
+        let connector = tower::service_fn(async |_| Ok::<_, io::Error>(TokioIo::new(BrokenStream)));
         let channel = Endpoint::from_static("http://member").connect_with_connector_lazy(connector);
         let mut kv = KvClient::new(channel);
         let call = kv.range(pb::RangeRequest::default()).await;
-        let failed = as_in_go(call.expect_err("nobody is there"));
-        assert_eq!(failed.code(), Code::Unavailable, "{failed:?}");
+        let status = normalize_status(call.expect_err("nobody is there"));
+        assert_eq!(status.code(), Code::Unavailable, "{status:?}");
     }
 
     #[test]
-    fn a_write_that_may_have_been_carried_out_is_never_repeated() {
+    fn possibly_executed_write_is_not_retryable() {
         let status = |code| ClientError::Status(Box::new(Status::new(code, "")));
-        assert!(!status(Code::Unavailable).may_repeat(false));
-        assert!(status(Code::Unavailable).may_repeat(true));
+        assert!(!status(Code::Unavailable).is_retryable(false));
+        assert!(status(Code::Unavailable).is_retryable(true));
         assert!(
-            !status(Code::Unknown).may_repeat(true),
+            !status(Code::Unknown).is_retryable(true),
             "an answer is an answer"
         );
-        assert!(!ClientError::Deadline.may_repeat(true));
+        assert!(!ClientError::Deadline.is_retryable(true));
     }
 }

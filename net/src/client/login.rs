@@ -10,14 +10,14 @@ use quorate_proto::etcdserverpb as pb;
 use tokio::time::Instant;
 use tonic::metadata::{Ascii, MetadataValue};
 
-use super::{Client, ClientError, Repeat};
+use super::{Client, ClientError, RetryPolicy};
 use crate::grpc::etcdserverpb::auth_client::AuthClient;
 
 /// etcd's words for members that know no users.
-const AUTH_IS_OFF: &str = "etcdserver: authentication is not enabled";
+const AUTH_NOT_ENABLED: &str = "etcdserver: authentication is not enabled";
 
 /// Those for calls that another token may help; the last one is for calls without any.
-const TOKEN_IS_OVER: [&str; 3] = [
+const TOKEN_ERRORS: [&str; 3] = [
     "etcdserver: invalid auth token",
     "etcdserver: revision of auth store is old",
     "etcdserver: user name is empty",
@@ -48,14 +48,16 @@ impl Client {
         };
         let request = pb::AuthenticateRequest { name, password };
         let deadline = Instant::now() + self.config.dial_timeout;
-        let ask = |channel| {
+        let authenticate = |channel| {
             let request = request.clone();
             async move { AuthClient::new(channel).authenticate(request).await }
         };
-        let answer = self.carry_out(Some(deadline), Repeat::Safe, &ask).await;
-        let token = match answer {
-            Ok(answer) => Some(answer.token.parse().map_err(|_| ClientError::Token)?),
-            Err(error) if error.to_string() == AUTH_IS_OFF => None,
+        let response = self
+            .call_with_failover(Some(deadline), RetryPolicy::Idempotent, &authenticate)
+            .await;
+        let token = match response {
+            Ok(response) => Some(response.token.parse().map_err(|_| ClientError::Token)?),
+            Err(error) if error.to_string() == AUTH_NOT_ENABLED => None,
             Err(error) => return Err(error),
         };
         self.set_token(token);
@@ -72,9 +74,9 @@ impl Client {
     }
 
     /// Whether what was refused with these words may succeed after a login.
-    pub(super) fn wants_login(&self, refusal: &str) -> bool {
+    pub(super) fn needs_login(&self, error: &str) -> bool {
         // Of a watch there is the code, too.
-        let is_refusal = |words: &&str| refusal.ends_with(*words);
-        self.config.user.is_some() && TOKEN_IS_OVER.iter().any(is_refusal)
+        let is_token_error = |message: &&str| error.ends_with(*message);
+        self.config.user.is_some() && TOKEN_ERRORS.iter().any(is_token_error)
     }
 }

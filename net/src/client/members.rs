@@ -2,7 +2,7 @@
 
 use quorate_proto::etcdserverpb as pb;
 
-use super::{Client, ClientError, Repeat};
+use super::{Client, ClientError, RetryPolicy};
 use crate::grpc::etcdserverpb::cluster_client::ClusterClient;
 
 impl Client {
@@ -16,7 +16,7 @@ impl Client {
             peer_urls,
             is_learner,
         };
-        self.call(Repeat::Never, |channel| {
+        self.call(RetryPolicy::AtMostOnce, |channel| {
             let request = self.request(request.clone());
             async move { ClusterClient::new(channel).member_add(request).await }
         })
@@ -25,7 +25,7 @@ impl Client {
 
     /// Removes a member for ever.
     pub async fn member_remove(&self, id: u64) -> Result<pb::MemberRemoveResponse, ClientError> {
-        self.call(Repeat::Never, |channel| {
+        self.call(RetryPolicy::AtMostOnce, |channel| {
             let request = self.request(pb::MemberRemoveRequest { id });
             async move { ClusterClient::new(channel).member_remove(request).await }
         })
@@ -39,7 +39,7 @@ impl Client {
         peer_urls: Vec<String>,
     ) -> Result<pb::MemberUpdateResponse, ClientError> {
         let request = pb::MemberUpdateRequest { id, peer_urls };
-        self.call(Repeat::Never, |channel| {
+        self.call(RetryPolicy::AtMostOnce, |channel| {
             let request = self.request(request.clone());
             async move { ClusterClient::new(channel).member_update(request).await }
         })
@@ -48,7 +48,7 @@ impl Client {
 
     /// Makes a learner a voter.
     pub async fn member_promote(&self, id: u64) -> Result<pb::MemberPromoteResponse, ClientError> {
-        self.call(Repeat::Never, |channel| {
+        self.call(RetryPolicy::AtMostOnce, |channel| {
             let request = self.request(pb::MemberPromoteRequest { id });
             async move { ClusterClient::new(channel).member_promote(request).await }
         })

@@ -10,12 +10,12 @@
 //! connection could be made, so that nothing was sent, or if its token was refused, so that nothing was done (`login.rs`). A read is repeated as long as servers answer `Unavailable`.
 //! Streams (watch, keep-alive) are opened on one endpoint and belong to their caller.
 
+#[cfg(not(madsim))]
+mod alert;
 mod auth;
 mod concurrency;
 mod endpoint;
 mod error;
-#[cfg(not(madsim))]
-mod heard;
 mod login;
 mod members;
 mod security;
@@ -35,7 +35,7 @@ use tonic::{Code, Request, Response, Status, Streaming};
 use endpoint::Connection;
 pub use endpoint::{Endpoint, EndpointError};
 pub use error::ClientError;
-use error::as_in_go;
+use error::normalize_status;
 pub use login::User;
 pub use security::Security;
 pub use watch::Watches;
@@ -47,7 +47,7 @@ use crate::grpc::etcdserverpb::maintenance_client::MaintenanceClient;
 use crate::grpc::etcdserverpb::watch_client::WatchClient;
 
 /// Between two attempts when every endpoint was tried; etcd's value.
-const RETRY_PAUSE: Duration = Duration::from_millis(25);
+const RETRY_DELAY: Duration = Duration::from_millis(25);
 
 /// How to reach a cluster.
 #[derive(Clone, Debug)]
@@ -91,11 +91,11 @@ impl Default for Config {
 
 /// Whether a call may be sent again although a server may have carried it out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Repeat {
+enum RetryPolicy {
     /// It changes nothing.
-    Safe,
+    Idempotent,
     /// It must happen at most once.
-    Never,
+    AtMostOnce,
 }
 
 /// A client; cheap calls may run at the same time.
@@ -150,26 +150,26 @@ impl Client {
     }
 
     /// The connection of an endpoint, made if there is none.
-    async fn connection(&self, number: usize) -> Result<Connection, EndpointError> {
-        let mut connection = self.connections[number].lock().await;
+    async fn connection(&self, index: usize) -> Result<Connection, EndpointError> {
+        let mut connection = self.connections[index].lock().await;
         if let Some(connection) = &*connection {
             return Ok(connection.clone());
         }
-        let made = self.config.endpoints[number]
+        let new_connection = self.config.endpoints[index]
             .connect(
                 self.config.dial_timeout,
                 self.config.keep_alive,
                 &self.config.security,
             )
             .await?;
-        *connection = Some(made.clone());
-        Ok(made)
+        *connection = Some(new_connection.clone());
+        Ok(new_connection)
     }
 
     /// Makes a call, and once more after a login if its token is refused.
     async fn call<T, F>(
         &self,
-        repeat: Repeat,
+        policy: RetryPolicy,
         call: impl Fn(Channel) -> F,
     ) -> Result<T, ClientError>
     where
@@ -177,76 +177,73 @@ impl Client {
     {
         let timeout = self.config.call_timeout;
         let deadline = timeout.map(|timeout| Instant::now() + timeout);
-        match self.carry_out(deadline, repeat, &call).await {
-            Err(refused) if self.wants_login(&refused.to_string()) => {
+        match self.call_with_failover(deadline, policy, &call).await {
+            Err(error) if self.needs_login(&error.to_string()) => {
                 Box::pin(self.log_in()).await?;
-                self.carry_out(deadline, repeat, &call).await
+                self.call_with_failover(deadline, policy, &call).await
             }
-            answer => answer,
+            response => response,
         }
     }
 
     /// Makes a call on the endpoint in use, going on to others as the rules allow.
-    async fn carry_out<T, F>(
+    async fn call_with_failover<T, F>(
         &self,
         deadline: Option<Instant>,
-        repeat: Repeat,
+        policy: RetryPolicy,
         call: &impl Fn(Channel) -> F,
     ) -> Result<T, ClientError>
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
-        let mut last = None;
+        let mut last_error = None;
         loop {
             for _ in 0..self.config.endpoints.len() {
-                let number = self.current.load(Ordering::Relaxed) % self.config.endpoints.len();
+                let index = self.current.load(Ordering::Relaxed) % self.config.endpoints.len();
                 let sent = AtomicBool::new(false);
-                match within(deadline, self.attempt(number, &sent, call)).await {
+                match with_deadline(deadline, self.attempt(index, &sent, call)).await {
                     // What an earlier attempt ended with says nothing of one that was sent.
                     None if sent.into_inner() => return Err(ClientError::Deadline),
-                    None => return Err(last.unwrap_or(ClientError::Deadline)),
+                    None => return Err(last_error.unwrap_or(ClientError::Deadline)),
                     Some(Ok(response)) => return Ok(response.into_inner()),
-                    Some(Err(error)) if !error.may_repeat(repeat == Repeat::Safe) => {
+                    Some(Err(error)) if !error.is_retryable(policy == RetryPolicy::Idempotent) => {
                         return Err(error);
                     }
                     Some(Err(error)) => {
-                        last = Some(error);
-                        let next = (number + 1) % self.config.endpoints.len();
+                        last_error = Some(error);
+                        let next = (index + 1) % self.config.endpoints.len();
                         self.current.store(next, Ordering::Relaxed);
                     }
                 }
             }
-            if deadline.is_some_and(|deadline| Instant::now() + RETRY_PAUSE >= deadline) {
-                return Err(last.unwrap_or(ClientError::Deadline));
+            if deadline.is_some_and(|deadline| Instant::now() + RETRY_DELAY >= deadline) {
+                return Err(last_error.unwrap_or(ClientError::Deadline));
             }
-            tokio::time::sleep(RETRY_PAUSE).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
     async fn attempt<T, F>(
         &self,
-        number: usize,
+        index: usize,
         sent: &AtomicBool,
         call: &impl Fn(Channel) -> F,
     ) -> Result<Response<T>, ClientError>
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
-        let connection = self
-            .connection(number)
-            .await
-            .map_err(ClientError::Connect)?;
+        let connection = self.connection(index).await.map_err(ClientError::Connect)?;
         sent.store(true, Ordering::Relaxed);
-        let failed = match call(connection.channel.clone()).await {
-            Ok(answer) => return Ok(answer),
-            Err(status) => as_in_go(status),
+        let error = match call(connection.channel.clone()).await {
+            Ok(response) => return Ok(response),
+            Err(status) => normalize_status(status),
         };
-        let refused = self.config.endpoints[number].refused(&connection);
-        if refused.is_some() || failed.code() == Code::Unavailable {
+        let rejection = self.config.endpoints[index].rejection(&connection);
+        if rejection.is_some() || error.code() == Code::Unavailable {
             // The connection may be gone; the next use makes a new one.
-            *self.connections[number].lock().await = None;
+            *self.connections[index].lock().await = None;
         }
-        Err(refused.map_or_else(|| failed.into(), ClientError::Connect))
+        Err(rejection.map_or_else(|| error.into(), ClientError::Connect))
     }
 
     fn request<T>(&self, message: T) -> Request<T> {
@@ -274,7 +271,7 @@ impl Client {
 
     /// Reads keys.
     pub async fn range(&self, request: pb::RangeRequest) -> Result<pb::RangeResponse, ClientError> {
-        self.call(Repeat::Safe, |channel| {
+        self.call(RetryPolicy::Idempotent, |channel| {
             let request = self.request(request.clone());
             async move { self.kv(channel).range(request).await }
         })
@@ -286,19 +283,19 @@ impl Client {
         &self,
         request: pb::RangeRequest,
     ) -> Result<pb::RangeResponse, ClientError> {
-        self.call(Repeat::Safe, |channel| {
+        self.call(RetryPolicy::Idempotent, |channel| {
             let request = self.request(request.clone());
             async move {
-                let mut pieces = self.kv(channel).range_stream(request).await?.into_inner();
-                let mut whole = pb::RangeResponse::default();
-                while let Some(piece) = pieces.message().await? {
-                    let piece = piece.range_response.unwrap_or_default();
-                    whole.header = piece.header.or(whole.header);
-                    whole.kvs.extend(piece.kvs);
-                    whole.more |= piece.more;
-                    whole.count = whole.count.max(piece.count);
+                let mut chunks = self.kv(channel).range_stream(request).await?.into_inner();
+                let mut merged = pb::RangeResponse::default();
+                while let Some(chunk) = chunks.message().await? {
+                    let chunk = chunk.range_response.unwrap_or_default();
+                    merged.header = chunk.header.or(merged.header);
+                    merged.kvs.extend(chunk.kvs);
+                    merged.more |= chunk.more;
+                    merged.count = merged.count.max(chunk.count);
                 }
-                Ok(Response::new(whole))
+                Ok(Response::new(merged))
             }
         })
         .await
@@ -306,7 +303,7 @@ impl Client {
 
     /// Writes a key.
     pub async fn put(&self, request: pb::PutRequest) -> Result<pb::PutResponse, ClientError> {
-        self.call(Repeat::Never, |channel| {
+        self.call(RetryPolicy::AtMostOnce, |channel| {
             let request = self.request(request.clone());
             async move { self.kv(channel).put(request).await }
         })
@@ -318,7 +315,7 @@ impl Client {
         &self,
         request: pb::DeleteRangeRequest,
     ) -> Result<pb::DeleteRangeResponse, ClientError> {
-        self.call(Repeat::Never, |channel| {
+        self.call(RetryPolicy::AtMostOnce, |channel| {
             let request = self.request(request.clone());
             async move { self.kv(channel).delete_range(request).await }
         })
@@ -334,12 +331,12 @@ impl Client {
             )
         };
         let only_reads = request.success.iter().chain(&request.failure).all(is_range);
-        let repeat = if only_reads {
-            Repeat::Safe
+        let policy = if only_reads {
+            RetryPolicy::Idempotent
         } else {
-            Repeat::Never
+            RetryPolicy::AtMostOnce
         };
-        self.call(repeat, |channel| {
+        self.call(policy, |channel| {
             let request = self.request(request.clone());
             async move { self.kv(channel).txn(request).await }
         })
@@ -351,7 +348,7 @@ impl Client {
         &self,
         request: pb::CompactionRequest,
     ) -> Result<pb::CompactionResponse, ClientError> {
-        self.call(Repeat::Never, |channel| {
+        self.call(RetryPolicy::AtMostOnce, |channel| {
             let request = self.request(request);
             async move { self.kv(channel).compact(request).await }
         })
@@ -363,7 +360,7 @@ impl Client {
         &self,
         request: pb::LeaseGrantRequest,
     ) -> Result<pb::LeaseGrantResponse, ClientError> {
-        self.call(Repeat::Never, |channel| {
+        self.call(RetryPolicy::AtMostOnce, |channel| {
             let request = self.request(request);
             async move { LeaseClient::new(channel).lease_grant(request).await }
         })
@@ -375,7 +372,7 @@ impl Client {
         &self,
         request: pb::LeaseRevokeRequest,
     ) -> Result<pb::LeaseRevokeResponse, ClientError> {
-        self.call(Repeat::Never, |channel| {
+        self.call(RetryPolicy::AtMostOnce, |channel| {
             let request = self.request(request);
             async move { LeaseClient::new(channel).lease_revoke(request).await }
         })
@@ -387,7 +384,7 @@ impl Client {
         &self,
         request: pb::LeaseTimeToLiveRequest,
     ) -> Result<pb::LeaseTimeToLiveResponse, ClientError> {
-        self.call(Repeat::Safe, |channel| {
+        self.call(RetryPolicy::Idempotent, |channel| {
             let request = self.request(request);
             async move { LeaseClient::new(channel).lease_time_to_live(request).await }
         })
@@ -396,7 +393,7 @@ impl Client {
 
     /// All leases.
     pub async fn lease_leases(&self) -> Result<pb::LeaseLeasesResponse, ClientError> {
-        self.call(Repeat::Safe, |channel| {
+        self.call(RetryPolicy::Idempotent, |channel| {
             let request = self.request(pb::LeaseLeasesRequest {});
             async move { LeaseClient::new(channel).lease_leases(request).await }
         })
@@ -411,8 +408,10 @@ impl Client {
         let channel = self.any_connection().await?;
         let requests =
             self.request_with_leader(tokio_stream::wrappers::ReceiverStream::new(requests));
-        let answer = LeaseClient::new(channel).lease_keep_alive(requests).await;
-        answer.map(Response::into_inner).map_err(ClientError::from)
+        let response = LeaseClient::new(channel).lease_keep_alive(requests).await;
+        response
+            .map(Response::into_inner)
+            .map_err(ClientError::from)
     }
 
     /// Opens a watch stream, which ends when its member loses the leader.
@@ -425,8 +424,10 @@ impl Client {
             self.request_with_leader(tokio_stream::wrappers::ReceiverStream::new(requests));
         let mut client =
             WatchClient::new(channel).max_decoding_message_size(self.config.response_bytes_max);
-        let answer = client.watch(requests).await;
-        answer.map(Response::into_inner).map_err(ClientError::from)
+        let response = client.watch(requests).await;
+        response
+            .map(Response::into_inner)
+            .map_err(ClientError::from)
     }
 
     /// The members of the cluster.
@@ -434,7 +435,7 @@ impl Client {
         &self,
         linearizable: bool,
     ) -> Result<pb::MemberListResponse, ClientError> {
-        self.call(Repeat::Safe, |channel| {
+        self.call(RetryPolicy::Idempotent, |channel| {
             let request = self.request(pb::MemberListRequest { linearizable });
             async move { ClusterClient::new(channel).member_list(request).await }
         })
@@ -443,7 +444,7 @@ impl Client {
 
     /// What the member of the endpoint in use says of itself.
     pub async fn status(&self) -> Result<pb::StatusResponse, ClientError> {
-        self.call(Repeat::Safe, |channel| {
+        self.call(RetryPolicy::Idempotent, |channel| {
             let request = self.request(pb::StatusRequest {});
             async move { MaintenanceClient::new(channel).status(request).await }
         })
@@ -452,7 +453,7 @@ impl Client {
 
     /// The hash of the history up to a revision; 0 is the present one.
     pub async fn hash_kv(&self, revision: i64) -> Result<pb::HashKvResponse, ClientError> {
-        self.call(Repeat::Safe, |channel| {
+        self.call(RetryPolicy::Idempotent, |channel| {
             let request = self.request(pb::HashKvRequest { revision });
             async move { MaintenanceClient::new(channel).hash_kv(request).await }
         })
@@ -461,7 +462,7 @@ impl Client {
 
     /// The whole state of the member of the endpoint in use: blobs of its image, then their digest.
     pub async fn snapshot(&self) -> Result<Streaming<pb::SnapshotResponse>, ClientError> {
-        self.call(Repeat::Safe, |channel| {
+        self.call(RetryPolicy::Idempotent, |channel| {
             let request = self.request(pb::SnapshotRequest {});
             async move { MaintenanceClient::new(channel).snapshot(request).await }
         })
@@ -470,7 +471,7 @@ impl Client {
 
     /// Lists, raises or clears alarms.
     pub async fn alarm(&self, request: pb::AlarmRequest) -> Result<pb::AlarmResponse, ClientError> {
-        self.call(Repeat::Never, |channel| {
+        self.call(RetryPolicy::AtMostOnce, |channel| {
             let request = self.request(request);
             async move { MaintenanceClient::new(channel).alarm(request).await }
         })
@@ -479,7 +480,7 @@ impl Client {
 
     /// Has the member of the endpoint in use give back unused space.
     pub async fn defragment(&self) -> Result<pb::DefragmentResponse, ClientError> {
-        self.call(Repeat::Never, |channel| {
+        self.call(RetryPolicy::AtMostOnce, |channel| {
             let request = self.request(pb::DefragmentRequest {});
             async move { MaintenanceClient::new(channel).defragment(request).await }
         })
@@ -491,7 +492,7 @@ impl Client {
         &self,
         request: pb::DowngradeRequest,
     ) -> Result<pb::DowngradeResponse, ClientError> {
-        self.call(Repeat::Never, |channel| {
+        self.call(RetryPolicy::AtMostOnce, |channel| {
             let request = self.request(request.clone());
             async move { MaintenanceClient::new(channel).downgrade(request).await }
         })
@@ -500,7 +501,7 @@ impl Client {
 
     /// Asks the member of the endpoint in use, which must lead, to hand over to another one.
     pub async fn move_leader(&self, target_id: u64) -> Result<pb::MoveLeaderResponse, ClientError> {
-        self.call(Repeat::Never, |channel| {
+        self.call(RetryPolicy::AtMostOnce, |channel| {
             let request = self.request(pb::MoveLeaderRequest { target_id });
             async move { MaintenanceClient::new(channel).move_leader(request).await }
         })
@@ -510,17 +511,17 @@ impl Client {
     /// The metrics of the server at the first endpoint, as Prometheus reads them.
     #[cfg(not(madsim))]
     pub async fn metrics(&self) -> Result<String, ClientError> {
-        self.page("/metrics").await
+        self.http_get("/metrics").await
     }
 
     /// What the server at the first endpoint shows at a path beside its calls; also that there is no such page.
     #[cfg(not(madsim))]
-    pub async fn page(&self, path: &str) -> Result<String, ClientError> {
+    pub async fn http_get(&self, path: &str) -> Result<String, ClientError> {
         let timeout = self.config.call_timeout;
         let deadline = timeout.map(|timeout| Instant::now() + timeout);
-        let page = self.config.endpoints[0].page(path, &self.config.security);
-        match within(deadline, page).await {
-            Some(Ok(page)) => Ok(String::from_utf8_lossy(&page).into_owned()),
+        let body = self.config.endpoints[0].http_get(path, &self.config.security);
+        match with_deadline(deadline, body).await {
+            Some(Ok(body)) => Ok(String::from_utf8_lossy(&body).into_owned()),
             Some(Err(error)) => Err(ClientError::Connect(error)),
             None => Err(ClientError::Deadline),
         }
@@ -534,41 +535,39 @@ impl Client {
     /// The connection in use, or one to the first endpoint that takes one, for calls that are not made here; and the
     /// endpoint's number for [`Client::give_up`]. Retries are the business of the caller.
     pub async fn channel(&self) -> Result<(usize, Channel), ClientError> {
-        let mut last = None;
+        let mut last_error = None;
         for _ in 0..self.config.endpoints.len() {
-            let number = self.current.load(Ordering::Relaxed) % self.config.endpoints.len();
-            match self.connection(number).await {
-                Ok(connection) => return Ok((number, connection.channel)),
+            let index = self.current.load(Ordering::Relaxed) % self.config.endpoints.len();
+            match self.connection(index).await {
+                Ok(connection) => return Ok((index, connection.channel)),
                 Err(error) => {
-                    last = Some(error);
-                    self.current.store(
-                        (number + 1) % self.config.endpoints.len(),
-                        Ordering::Relaxed,
-                    );
+                    last_error = Some(error);
+                    self.current
+                        .store((index + 1) % self.config.endpoints.len(), Ordering::Relaxed);
                 }
             }
         }
-        Err(last.map_or(ClientError::NoEndpoints, ClientError::Connect))
+        Err(last_error.map_or(ClientError::NoEndpoints, ClientError::Connect))
     }
 
     /// The next call goes to the next endpoint, though nothing is wrong with the connection to this one.
-    pub fn go_on(&self) {
+    pub fn rotate_endpoint(&self) {
         self.current.fetch_add(1, Ordering::Relaxed);
     }
 
     /// The connection to an endpoint is of no use: the next call goes to the next endpoint, over a new one.
-    pub async fn give_up(&self, number: usize) {
-        *self.connections[number].lock().await = None;
+    pub async fn discard_connection(&self, index: usize) {
+        *self.connections[index].lock().await = None;
         let (count, order) = (self.config.endpoints.len(), Ordering::Relaxed);
         // Another call may have moved on already.
         let _ = self.current.fetch_update(order, order, |current| {
-            (current % count == number).then_some((number + 1) % count)
+            (current % count == index).then_some((index + 1) % count)
         });
     }
 }
 
 /// The future's output, or `None` when the deadline comes first.
-async fn within<T>(deadline: Option<Instant>, future: impl Future<Output = T>) -> Option<T> {
+async fn with_deadline<T>(deadline: Option<Instant>, future: impl Future<Output = T>) -> Option<T> {
     match deadline {
         Some(deadline) => crate::rt::timeout_at(deadline, future).await.ok(),
         None => Some(future.await),

@@ -23,58 +23,58 @@ pub use self::simulated::Security;
 
 /// What an endpoint's scheme says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Wish {
+pub(super) enum TlsPolicy {
     /// It must be TLS.
-    Secure,
+    Required,
     /// It must not.
-    Plain,
+    Disabled,
     /// As settings say.
-    Any,
+    IfConfigured,
     /// As [`Wish::Any`], but plaintext if the server does not speak TLS. This is for Unix sockets
     /// only, where no network attacker can force the downgrade.
     IfSupported,
 }
 
 /// What carries the bytes of a connection.
-pub(super) trait Bytes: AsyncRead + AsyncWrite + Send {}
+pub(super) trait Duplex: AsyncRead + AsyncWrite + Send {}
 
-impl<T: AsyncRead + AsyncWrite + Send> Bytes for T {}
+impl<T: AsyncRead + AsyncWrite + Send> Duplex for T {}
 
 /// A connection that is ready for HTTP/2.
-pub(super) type Carrier = Pin<Box<dyn Bytes>>;
+pub(super) type BoxedStream = Pin<Box<dyn Duplex>>;
 
 /// Why a server did not want this client, if it did not; see `heard.rs`.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Refusal(Arc<OnceLock<String>>);
+pub(super) struct TlsRejection(Arc<OnceLock<String>>);
 
-impl Refusal {
+impl TlsRejection {
     pub(super) fn reason(&self) -> Option<String> {
         self.0.get().cloned()
     }
 
     #[cfg(not(madsim))]
-    pub(super) fn note(&self, reason: String) {
+    pub(super) fn record(&self, reason: String) {
         let _ = self.0.set(reason);
     }
 }
 
 #[cfg(not(madsim))]
 mod real {
-    use super::super::heard::Heard;
+    use super::super::alert::AlertRecorder;
     use super::*;
     use crate::tls::{self, ClientTls, TlsError, TlsInfo};
 
     /// What gRPC is called in a handshake.
-    const HTTP2: &str = "h2";
+    const ALPN_HTTP2: &str = "h2";
     /// What pages are read by.
-    const HTTP1: &str = "http/1.1";
+    const ALPN_HTTP1: &str = "http/1.1";
 
     /// The settings of TLS, or none.
     #[derive(Clone, Default)]
     pub struct Security {
-        given: Option<ClientTls>,
+        configured: Option<ClientTls>,
         /// For endpoints that demand TLS while nothing is given; the system's authorities are many.
-        without: Arc<OnceLock<ClientTls>>,
+        fallback: Arc<OnceLock<ClientTls>>,
     }
 
     impl Security {
@@ -84,47 +84,47 @@ mod real {
         /// With Go's words when a file is of no use.
         pub fn tls(info: &TlsInfo) -> Result<Self, TlsError> {
             Ok(Self {
-                given: Some(ClientTls::new(info)?.offering(&[HTTP2])),
-                without: Arc::default(),
+                configured: Some(ClientTls::new(info)?.with_alpn_protocols(&[ALPN_HTTP2])),
+                fallback: Arc::default(),
             })
         }
 
-        pub(in super::super) fn is_tls(&self, wish: Wish) -> bool {
-            match wish {
-                Wish::Secure => true,
-                Wish::Plain => false,
-                Wish::Any | Wish::IfSupported => self.given.is_some(),
+        pub(in super::super) fn is_tls(&self, tls_policy: TlsPolicy) -> bool {
+            match tls_policy {
+                TlsPolicy::Required => true,
+                TlsPolicy::Disabled => false,
+                TlsPolicy::IfConfigured | TlsPolicy::IfSupported => self.configured.is_some(),
             }
         }
 
         /// Shakes hands if this endpoint is spoken to by TLS.
         pub(in super::super) async fn secure(
             &self,
-            wish: Wish,
+            tls_policy: TlsPolicy,
             host: &str,
             stream: Stream,
-            refusal: Refusal,
-        ) -> io::Result<Carrier> {
-            if !self.is_tls(wish) {
+            rejection: TlsRejection,
+        ) -> io::Result<BoxedStream> {
+            if !self.is_tls(tls_policy) {
                 return Ok(Box::pin(stream));
             }
             match self.client()?.connect(host, stream).await {
-                Ok(stream) => Ok(Box::pin(Heard::new(stream, refusal))),
+                Ok(stream) => Ok(Box::pin(AlertRecorder::new(stream, rejection))),
                 Err(error) => Err(handshake_error(&error)),
             }
         }
 
         /// As [`Self::secure`], for a page instead of calls.
-        pub(in super::super) async fn secure_for_page(
+        pub(in super::super) async fn secure_http1(
             &self,
-            wish: Wish,
+            tls_policy: TlsPolicy,
             host: &str,
             stream: Stream,
-        ) -> io::Result<Carrier> {
-            if !self.is_tls(wish) {
+        ) -> io::Result<BoxedStream> {
+            if !self.is_tls(tls_policy) {
                 return Ok(Box::pin(stream));
             }
-            let client = self.client()?.offering(&[HTTP1]);
+            let client = self.client()?.with_alpn_protocols(&[ALPN_HTTP1]);
             match client.connect(host, stream).await {
                 Ok(stream) => Ok(Box::pin(stream)),
                 Err(error) => Err(handshake_error(&error)),
@@ -132,11 +132,14 @@ mod real {
         }
 
         fn client(&self) -> io::Result<ClientTls> {
-            if let Some(tls) = self.given.as_ref().or_else(|| self.without.get()) {
+            if let Some(tls) = self.configured.as_ref().or_else(|| self.fallback.get()) {
                 return Ok(tls.clone());
             }
             let tls = ClientTls::new(&TlsInfo::default()).map_err(io::Error::other)?;
-            Ok(self.without.get_or_init(|| tls.offering(&[HTTP2])).clone())
+            Ok(self
+                .fallback
+                .get_or_init(|| tls.with_alpn_protocols(&[ALPN_HTTP2]))
+                .clone())
         }
     }
 
@@ -151,9 +154,9 @@ mod real {
 
     impl fmt::Debug for Security {
         fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            let is_given = self.given.is_some();
+            let is_configured = self.configured.is_some();
             f.debug_struct("Security")
-                .field("given", &is_given)
+                .field("given", &is_configured)
                 .finish()
         }
     }
@@ -168,18 +171,18 @@ mod simulated {
     pub struct Security;
 
     impl Security {
-        pub(in super::super) fn is_tls(&self, _: Wish) -> bool {
+        pub(in super::super) fn is_tls(&self, _: TlsPolicy) -> bool {
             false
         }
 
         pub(in super::super) async fn secure(
             &self,
-            wish: Wish,
+            wish: TlsPolicy,
             _: &str,
             stream: Stream,
-            _: Refusal,
-        ) -> io::Result<Carrier> {
-            if wish == Wish::Secure {
+            _: TlsRejection,
+        ) -> io::Result<BoxedStream> {
+            if wish == TlsPolicy::Required {
                 return Err(io::ErrorKind::Unsupported.into());
             }
             Ok(Box::pin(stream))

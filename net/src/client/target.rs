@@ -4,7 +4,7 @@
 //! spellings: any case in the scheme, a path or user in a URL, an empty host, a service name as
 //! the port, and `@` for an abstract Unix socket.
 
-use super::security::Wish;
+use super::security::TlsPolicy;
 
 const EXPECTED_ADDRESS: &str =
     "expected host:port, http://host:port, https://host:port or unix:///path";
@@ -18,17 +18,20 @@ pub(super) enum Target {
 }
 
 /// Returns the address and whether to use TLS, or what was expected instead.
-pub(super) fn parse(text: &str) -> Result<(Target, Wish), &'static str> {
+pub(super) fn parse(text: &str) -> Result<(Target, TlsPolicy), &'static str> {
     let (scheme, rest) = text.split_once(':').unwrap_or_default();
     let after_slashes = rest.strip_prefix("//");
     let path = after_slashes.unwrap_or(rest);
     match (scheme.to_ascii_lowercase().as_str(), after_slashes) {
-        ("unix", _) => Ok((socket(path), Wish::IfSupported)),
-        ("unixs", _) => Ok((socket(path), Wish::Secure)),
-        ("http", Some(url)) => Ok((address(&authority(url))?, Wish::Plain)),
-        ("https", Some(url)) => Ok((address(&authority(url))?, Wish::Secure)),
+        ("unix", _) => Ok((socket(path), TlsPolicy::IfSupported)),
+        ("unixs", _) => Ok((socket(path), TlsPolicy::Required)),
+        ("http", Some(url)) => Ok((address(&authority(url))?, TlsPolicy::Disabled)),
+        ("https", Some(url)) => Ok((address(&authority(url))?, TlsPolicy::Required)),
         (_, Some(_)) => Err("expected the scheme http, https, unix or unixs"),
-        (_, None) => Ok((address(text.trim_end_matches('/'))?, Wish::Any)),
+        (_, None) => Ok((
+            address(text.trim_end_matches('/'))?,
+            TlsPolicy::IfConfigured,
+        )),
     }
 }
 
@@ -96,21 +99,29 @@ mod tests {
     /// etcdctl 3.7.4 reaches a server with each of these.
     #[test]
     fn every_spelling_of_a_tcp_address_is_accepted() {
-        for (text, address, wish) in [
-            (":2379", "localhost:2379", Wish::Any),
-            ("[]:2379", "localhost:2379", Wish::Any),
-            ("[127.0.0.1]:2379", "127.0.0.1:2379", Wish::Any),
-            ("[a]:+02379", "a:2379", Wish::Any),
-            ("[::1]:2379", "[::1]:2379", Wish::Any),
-            ("http:2379", "http:2379", Wish::Any),
-            ("http://:2379", "localhost:2379", Wish::Plain),
-            ("HTTP://a:2379/v3/x:1", "a:2379", Wish::Plain),
-            ("http://a:2379?b=c@d", "a:2379", Wish::Plain),
-            ("http://a:2379#b", "a:2379", Wish::Plain),
-            ("Https://user:p@ss@a:2379/", "a:2379", Wish::Secure),
-            ("http://[fe80::1%25lo]:1", "[fe80::1%lo]:1", Wish::Plain),
+        for (text, address, tls_policy) in [
+            (":2379", "localhost:2379", TlsPolicy::IfConfigured),
+            ("[]:2379", "localhost:2379", TlsPolicy::IfConfigured),
+            (
+                "[127.0.0.1]:2379",
+                "127.0.0.1:2379",
+                TlsPolicy::IfConfigured,
+            ),
+            ("[a]:+02379", "a:2379", TlsPolicy::IfConfigured),
+            ("[::1]:2379", "[::1]:2379", TlsPolicy::IfConfigured),
+            ("http:2379", "http:2379", TlsPolicy::IfConfigured),
+            ("http://:2379", "localhost:2379", TlsPolicy::Disabled),
+            ("HTTP://a:2379/v3/x:1", "a:2379", TlsPolicy::Disabled),
+            ("http://a:2379?b=c@d", "a:2379", TlsPolicy::Disabled),
+            ("http://a:2379#b", "a:2379", TlsPolicy::Disabled),
+            ("Https://user:p@ss@a:2379/", "a:2379", TlsPolicy::Required),
+            (
+                "http://[fe80::1%25lo]:1",
+                "[fe80::1%lo]:1",
+                TlsPolicy::Disabled,
+            ),
         ] {
-            let expected = (Target::Tcp(address.to_owned()), wish);
+            let expected = (Target::Tcp(address.to_owned()), tls_policy);
             assert_eq!(parse(text), Ok(expected), "{text}");
         }
     }
@@ -127,7 +138,7 @@ mod tests {
             ("unix://localhost:1", "localhost:1"),
             ("unix://@s", "@s"),
         ] {
-            let expected = (Target::Unix(path.to_owned()), Wish::IfSupported);
+            let expected = (Target::Unix(path.to_owned()), TlsPolicy::IfSupported);
             assert_eq!(parse(text), Ok(expected), "{text}");
         }
     }

@@ -19,11 +19,11 @@ use tonic::{Code, Status, Streaming};
 use super::{Client, ClientError};
 
 /// Between two attempts to open a stream.
-const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
+const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 /// Requests beyond one for each watcher that may wait for a stream to take them.
-const REQUESTS_WAITING_MAX: usize = 16;
+const QUEUED_REQUESTS_MAX: usize = 16;
 /// The watch id of a progress answer, which is for all watchers.
-const EVERYBODY: i64 = -1;
+const BROADCAST_WATCH_ID: i64 = -1;
 /// etcd's words for a member without a leader.
 const NO_LEADER: &str = "etcdserver: no leader";
 
@@ -35,7 +35,7 @@ pub struct Watches<'c> {
     watchers: Vec<Watcher>,
     stream: Option<Stream>,
     /// The last stream was refused for its token.
-    wants_login: bool,
+    needs_login: bool,
 }
 
 #[derive(Debug)]
@@ -45,7 +45,7 @@ struct Watcher {
     /// The server's number on the present stream.
     id: Option<i64>,
     /// The server has ended it.
-    is_over: bool,
+    is_canceled: bool,
 }
 
 #[derive(Debug)]
@@ -63,7 +63,7 @@ impl Client {
             client: self,
             watchers: Vec::new(),
             stream: None,
-            wants_login: false,
+            needs_login: false,
         }
     }
 }
@@ -71,23 +71,23 @@ impl Client {
 impl Watches<'_> {
     /// Adds a watcher; gives its number, counting from zero.
     pub async fn add(&mut self, request: pb::WatchCreateRequest) -> usize {
-        let number = self.watchers.len();
+        let index = self.watchers.len();
         if let Some(stream) = &mut self.stream {
             let request = RequestUnion::CreateRequest(request.clone());
-            stream.creating.push_back(number);
+            stream.creating.push_back(index);
             stream.send(request).await;
         }
         self.watchers.push(Watcher {
             request,
             id: None,
-            is_over: false,
+            is_canceled: false,
         });
-        number
+        index
     }
 
     /// Whether any watcher may still have something to say.
     pub fn has_watchers(&self) -> bool {
-        self.watchers.iter().any(|watcher| !watcher.is_over)
+        self.watchers.iter().any(|watcher| !watcher.is_canceled)
     }
 
     /// Asks for the revision that all watchers have reached. Without a stream there is nothing to ask.
@@ -104,7 +104,9 @@ impl Watches<'_> {
             let Some(stream) = &mut self.stream else {
                 match self.open().await {
                     Ok(stream) => self.stream = Some(stream),
-                    Err(error) if is_mended(&error) => tokio::time::sleep(RECONNECT_PAUSE).await,
+                    Err(error) if is_recoverable(&error) => {
+                        tokio::time::sleep(RECONNECT_DELAY).await
+                    }
                     Err(error) => return Err(error),
                 }
                 continue;
@@ -112,47 +114,47 @@ impl Watches<'_> {
             let response = match stream.responses.message().await {
                 Ok(Some(response)) => response,
                 Ok(None) => {
-                    self.lose_stream();
+                    self.reset_stream();
                     continue;
                 }
                 Err(status) => {
-                    self.lose_stream();
+                    self.reset_stream();
                     let error = ClientError::from(status);
-                    if is_mended(&error) {
+                    if is_recoverable(&error) {
                         continue;
                     }
                     return Err(error);
                 }
             };
-            if response.canceled && self.client.wants_login(&response.cancel_reason) {
-                self.wants_login = true;
-                self.lose_stream();
+            if response.canceled && self.client.needs_login(&response.cancel_reason) {
+                self.needs_login = true;
+                self.reset_stream();
                 continue;
             }
-            if let Some(numbers) = self.accept(&response) {
-                return Ok((numbers, response));
+            if let Some(indexes) = self.handle_response(&response) {
+                return Ok((indexes, response));
             }
         }
     }
 
     /// A stream on which all watchers are being created. Nothing is remembered before it is open.
     async fn open(&mut self) -> Result<Stream, ClientError> {
-        if self.wants_login {
+        if self.needs_login {
             self.client.log_in().await?;
-            self.wants_login = false;
+            self.needs_login = false;
         }
-        let capacity = self.watchers.len() + REQUESTS_WAITING_MAX;
+        let capacity = self.watchers.len() + QUEUED_REQUESTS_MAX;
         let (requests, receiver) = mpsc::channel(capacity);
         let mut creating = VecDeque::new();
-        for (number, watcher) in self.watchers.iter().enumerate() {
-            if watcher.is_over {
+        for (index, watcher) in self.watchers.iter().enumerate() {
+            if watcher.is_canceled {
                 continue;
             }
             let request = pb::WatchRequest {
                 request_union: Some(RequestUnion::CreateRequest(watcher.request.clone())),
             };
             requests.try_send(request).expect("room for each watcher");
-            creating.push_back(number);
+            creating.push_back(index);
         }
         let responses = self.client.watch(receiver).await?;
         Ok(Stream {
@@ -162,7 +164,7 @@ impl Watches<'_> {
         })
     }
 
-    fn lose_stream(&mut self) {
+    fn reset_stream(&mut self) {
         self.stream = None;
         for watcher in &mut self.watchers {
             watcher.id = None;
@@ -170,15 +172,15 @@ impl Watches<'_> {
     }
 
     /// Notes what a response says; gives the watchers that it is for, unless it only confirms one.
-    fn accept(&mut self, response: &pb::WatchResponse) -> Option<Vec<usize>> {
+    fn handle_response(&mut self, response: &pb::WatchResponse) -> Option<Vec<usize>> {
         let stream = self.stream.as_mut().expect("it gave the response");
         if response.created {
-            let number = stream.creating.pop_front()?;
-            let watcher = &mut self.watchers[number];
+            let index = stream.creating.pop_front()?;
+            let watcher = &mut self.watchers[index];
             watcher.id = Some(response.watch_id);
             if response.canceled {
-                watcher.is_over = true;
-                return Some(vec![number]);
+                watcher.is_canceled = true;
+                return Some(vec![index]);
             }
             if watcher.request.start_revision == 0
                 && let Some(header) = response.header
@@ -189,20 +191,20 @@ impl Watches<'_> {
             return None;
         }
         let is_addressed = |watcher: &Watcher| {
-            let id = watcher.id.filter(|_| !watcher.is_over);
-            id.is_some_and(|id| response.watch_id == EVERYBODY || response.watch_id == id)
+            let id = watcher.id.filter(|_| !watcher.is_canceled);
+            id.is_some_and(|id| response.watch_id == BROADCAST_WATCH_ID || response.watch_id == id)
         };
-        let mut numbers = Vec::new();
-        for (number, watcher) in self.watchers.iter_mut().enumerate() {
+        let mut indexes = Vec::new();
+        for (index, watcher) in self.watchers.iter_mut().enumerate() {
             if !is_addressed(watcher) {
                 continue;
             }
-            numbers.push(number);
-            watcher.is_over = response.canceled;
+            indexes.push(index);
+            watcher.is_canceled = response.canceled;
             let next = &mut watcher.request.start_revision;
             *next = (*next).max(resume_revision(response));
         }
-        (!numbers.is_empty()).then_some(numbers)
+        (!indexes.is_empty()).then_some(indexes)
     }
 }
 
@@ -229,7 +231,7 @@ fn resume_revision(response: &pb::WatchResponse) -> i64 {
 }
 
 /// Whether connecting again may help.
-fn is_mended(error: &ClientError) -> bool {
+fn is_recoverable(error: &ClientError) -> bool {
     match error {
         ClientError::Connect(_) => true,
         ClientError::Status(status) => is_lost_connection(status),

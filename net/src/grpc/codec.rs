@@ -14,10 +14,10 @@ use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder};
 use tonic_prost::ProstEncoder;
 
 /// Most requests and answers fit in; for others it grows.
-const BUFFER_BYTES: usize = 1024;
+const INITIAL_BUFFER_BYTES: usize = 1024;
 
 /// Messages of a stream that are ready leave together until they are this long; the same as tonic's own.
-const TOGETHER_BYTES: usize = 32 * 1024;
+const YIELD_THRESHOLD_BYTES: usize = 32 * 1024;
 
 /// The codec of all stubs.
 #[derive(Debug)]
@@ -71,5 +71,5 @@ impl<U: Fields> Decoder for MessageDecoder<U> {
 }
 
 fn buffers() -> BufferSettings {
-    BufferSettings::new(BUFFER_BYTES, TOGETHER_BYTES)
+    BufferSettings::new(INITIAL_BUFFER_BYTES, YIELD_THRESHOLD_BYTES)
 }

@@ -105,7 +105,7 @@ impl Deadline {
             at: self.at,
             timer: None,
         };
-        Body::new(Limited { body, deadline })
+        Body::new(DeadlineBody { body, deadline })
     }
 }
 
@@ -139,12 +139,12 @@ pub fn parse(text: &str) -> Option<Duration> {
 }
 
 /// A response body with a deadline.
-struct Limited {
+struct DeadlineBody {
     body: Body,
     deadline: Deadline,
 }
 
-impl HttpBody for Limited {
+impl HttpBody for DeadlineBody {
     type Data = Bytes;
     type Error = Status;
 
@@ -192,11 +192,11 @@ mod tests {
             ("2000000u", 2),
             ("0n", 0),
         ] {
-            let began = Instant::now();
+            let started = Instant::now();
             let deadline = deadline(value.as_bytes()).unwrap();
             let response = deadline.limit_call(std::future::pending).await;
             assert_eq!(response.headers()["grpc-status"], "4", "{value}");
-            assert_eq!(began.elapsed().as_secs(), seconds, "{value}");
+            assert_eq!(started.elapsed().as_secs(), seconds, "{value}");
         }
         assert_eq!(parse("7n"), Some(Duration::from_nanos(7)));
         assert!(deadline(b"99999999H").unwrap().at.is_none());

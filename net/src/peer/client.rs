@@ -13,11 +13,11 @@ use quorate_proto::{decode, etcdserverpb as pb, leasepb};
 use thiserror::Error;
 use tokio::time::timeout;
 
+use super::config::TransportConfig;
 use super::endpoint::{Endpoint, HttpClient, http_client};
 use super::identity::{Refusal, X_CLUSTER_ID, hex, parse_hex};
 use super::json::{self, Versions};
-use super::limits::{ANSWER_BYTES_MAX, IO_TIMEOUT, LEASE_ANSWER_BYTES_MAX};
-use super::wire::Wire;
+use super::limits::{IO_TIMEOUT, LEASE_RESPONSE_BYTES_MAX, RESPONSE_BYTES_MAX};
 
 pub(crate) const PROTOBUF: &str = "application/protobuf";
 pub(crate) const JSON: &str = "application/json";
@@ -105,9 +105,9 @@ pub struct PeerClient {
 
 impl PeerClient {
     /// A client that makes its connections like this.
-    pub fn new(wire: &Wire) -> Self {
+    pub fn new(config: &TransportConfig) -> Self {
         Self {
-            http: http_client(wire),
+            http: http_client(config),
         }
     }
 
@@ -116,33 +116,41 @@ impl PeerClient {
     }
 
     /// The members as that member knows them, and their cluster.
-    pub async fn members(&self, at: &Endpoint) -> Result<(ClusterId, Vec<pb::Member>), CallError> {
-        let answer = self
-            .get(at, "/members", Bytes::new(), HeaderMap::new())
+    pub async fn members(
+        &self,
+        endpoint: &Endpoint,
+    ) -> Result<(ClusterId, Vec<pb::Member>), CallError> {
+        let response = self
+            .get(endpoint, "/members", Bytes::new(), HeaderMap::new())
             .await?;
-        let cluster = answer
+        let cluster = response
             .headers
             .get(&X_CLUSTER_ID)
             .and_then(|value| parse_hex(value.to_str().ok()?));
         let cluster = cluster.ok_or_else(|| CallError::malformed("missing cluster ID header"))?;
-        let members = json::read_members(&answer.body).map_err(CallError::malformed)?;
+        let members = json::read_members(&response.body).map_err(CallError::malformed)?;
         Ok((ClusterId(cluster), members))
     }
 
     /// What that member runs.
-    pub async fn versions(&self, at: &Endpoint) -> Result<Versions, CallError> {
-        let answer = self
-            .get(at, "/version", Bytes::new(), HeaderMap::new())
+    pub async fn versions(&self, endpoint: &Endpoint) -> Result<Versions, CallError> {
+        let response = self
+            .get(endpoint, "/version", Bytes::new(), HeaderMap::new())
             .await?;
-        serde_json::from_slice(&answer.body).map_err(CallError::malformed)
+        serde_json::from_slice(&response.body).map_err(CallError::malformed)
     }
 
     /// Whether the cluster is in a downgrade.
-    pub async fn downgrade_enabled(&self, at: &Endpoint) -> Result<bool, CallError> {
-        let answer = self
-            .get(at, "/downgrade/enabled", Bytes::new(), HeaderMap::new())
+    pub async fn downgrade_enabled(&self, endpoint: &Endpoint) -> Result<bool, CallError> {
+        let response = self
+            .get(
+                endpoint,
+                "/downgrade/enabled",
+                Bytes::new(),
+                HeaderMap::new(),
+            )
             .await?;
-        match answer.body.as_ref() {
+        match response.body.as_ref() {
             b"true" => Ok(true),
             b"false" => Ok(false),
             other => Err(CallError::malformed(String::from_utf8_lossy(other))),
@@ -152,63 +160,64 @@ impl PeerClient {
     /// The hash of that member's store at a revision; zero is the current one.
     pub async fn hash_kv(
         &self,
-        at: &Endpoint,
+        endpoint: &Endpoint,
         cluster: ClusterId,
         revision: Revision,
     ) -> Result<pb::HashKvResponse, CallError> {
         let mut headers = HeaderMap::new();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static(JSON));
         headers.insert(&X_CLUSTER_ID, hex(cluster.0));
-        let answer = self
+        let response = self
             .get(
-                at,
+                endpoint,
                 "/members/hashkv",
                 json::write_hash_request(revision.0).into(),
                 headers,
             )
             .await?;
-        json::read_hash_answer(&answer.body).map_err(CallError::malformed)
+        json::read_hash_response(&response.body).map_err(CallError::malformed)
     }
 
     /// Renews a lease; the TTL in seconds.
-    pub async fn lease_renew(&self, at: &Endpoint, id: LeaseId) -> Result<i64, CallError> {
+    pub async fn lease_renew(&self, endpoint: &Endpoint, id: LeaseId) -> Result<i64, CallError> {
         let request = pb::LeaseKeepAliveRequest { id: id.0 };
         let body = self
-            .post_lease(at, "/leases", request.encode_to_vec())
+            .post_lease(endpoint, "/leases", request.encode_to_vec())
             .await?;
-        let answer: pb::LeaseKeepAliveResponse = decode(body).map_err(CallError::malformed)?;
-        if answer.id != id.0 {
+        let response: pb::LeaseKeepAliveResponse = decode(body).map_err(CallError::malformed)?;
+        if response.id != id.0 {
             return Err(CallError::malformed("lease: renew id mismatch"));
         }
-        Ok(answer.ttl)
+        Ok(response.ttl)
     }
 
     /// The remaining time of a lease and, if `keys`, its keys.
     pub async fn lease_time_to_live(
         &self,
-        at: &Endpoint,
+        endpoint: &Endpoint,
         id: LeaseId,
         keys: bool,
     ) -> Result<pb::LeaseTimeToLiveResponse, CallError> {
-        let question = pb::LeaseTimeToLiveRequest { id: id.0, keys };
+        let query = pb::LeaseTimeToLiveRequest { id: id.0, keys };
         let request = leasepb::LeaseInternalRequest {
-            lease_time_to_live_request: Some(question),
+            lease_time_to_live_request: Some(query),
         };
         let body = self
-            .post_lease(at, "/leases/internal", request.encode_to_vec())
+            .post_lease(endpoint, "/leases/internal", request.encode_to_vec())
             .await?;
-        let answer: leasepb::LeaseInternalResponse = decode(body).map_err(CallError::malformed)?;
-        let answer = answer.lease_time_to_live_response.unwrap_or_default();
-        if answer.id != id.0 {
+        let response: leasepb::LeaseInternalResponse =
+            decode(body).map_err(CallError::malformed)?;
+        let response = response.lease_time_to_live_response.unwrap_or_default();
+        if response.id != id.0 {
             return Err(CallError::malformed("lease: TTL id mismatch"));
         }
-        Ok(answer)
+        Ok(response)
     }
 
     /// Has that member, which leads, promote a learner; the members after it.
     pub async fn promote(
         &self,
-        at: &Endpoint,
+        endpoint: &Endpoint,
         learner: MemberId,
         token: Option<HeaderValue>,
     ) -> Result<Vec<pb::Member>, CallError> {
@@ -216,34 +225,34 @@ impl PeerClient {
         if let Some(token) = token {
             headers.insert(AUTHORIZATION, token);
         }
-        let uri = at.uri(&format!("{PROMOTE_PATH}{}", learner.0));
-        let none = Bytes::new();
-        let answer = call(
+        let uri = endpoint.uri(&format!("{PROMOTE_PATH}{}", learner.0));
+        let empty_body = Bytes::new();
+        let response = call(
             &self.http,
             Method::POST,
             uri,
             headers,
-            none,
-            ANSWER_BYTES_MAX,
+            empty_body,
+            RESPONSE_BYTES_MAX,
         )
         .await?;
-        json::read_members(&answer.ok()?.body).map_err(CallError::malformed)
+        json::read_members(&response.ok()?.body).map_err(CallError::malformed)
     }
 
     async fn get(
         &self,
-        at: &Endpoint,
+        endpoint: &Endpoint,
         path: &str,
         body: Bytes,
         headers: HeaderMap,
-    ) -> Result<Answer, CallError> {
+    ) -> Result<BufferedResponse, CallError> {
         call(
             &self.http,
             Method::GET,
-            at.uri(path),
+            endpoint.uri(path),
             headers,
             body,
-            ANSWER_BYTES_MAX,
+            RESPONSE_BYTES_MAX,
         )
         .await?
         .ok()
@@ -251,34 +260,34 @@ impl PeerClient {
 
     async fn post_lease(
         &self,
-        at: &Endpoint,
+        endpoint: &Endpoint,
         path: &str,
         body: Vec<u8>,
     ) -> Result<Bytes, CallError> {
         let mut headers = HeaderMap::new();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static(PROTOBUF));
-        let answer = call(
+        let response = call(
             &self.http,
             Method::POST,
-            at.uri(path),
+            endpoint.uri(path),
             headers,
             body.into(),
-            LEASE_ANSWER_BYTES_MAX,
+            LEASE_RESPONSE_BYTES_MAX,
         )
         .await?;
-        Ok(answer.ok()?.body)
+        Ok(response.ok()?.body)
     }
 }
 
 /// A whole answer.
 #[derive(Debug)]
-pub(crate) struct Answer {
+pub(crate) struct BufferedResponse {
     pub(crate) status: StatusCode,
     pub(crate) headers: HeaderMap,
     pub(crate) body: Bytes,
 }
 
-impl Answer {
+impl BufferedResponse {
     fn ok(self) -> Result<Self, CallError> {
         if self.status == StatusCode::OK {
             Ok(self)
@@ -304,25 +313,25 @@ pub(crate) async fn call(
     uri: Uri,
     headers: HeaderMap,
     body: Bytes,
-    answer_bytes_max: usize,
-) -> Result<Answer, CallError> {
+    response_bytes_max: usize,
+) -> Result<BufferedResponse, CallError> {
     let mut request = Request::new(Full::new(body));
     *request.method_mut() = method;
     *request.uri_mut() = uri;
     *request.headers_mut() = headers;
     // The dial has a limit of its own, below this one for all but the slowest clusters.
-    let answer = timeout(2 * IO_TIMEOUT, http.request(request))
+    let response = timeout(2 * IO_TIMEOUT, http.request(request))
         .await
         .map_err(|_| CallError::timed_out())?;
-    let (parts, body) = answer.map_err(CallError::unreachable)?.into_parts();
-    let body = collect(body, answer_bytes_max)
+    let (parts, body) = response.map_err(CallError::unreachable)?.into_parts();
+    let body = collect(body, response_bytes_max)
         .await
         .map_err(|error| match error {
             CollectError::TooLarge => CallError::malformed("the body is too large"),
             CollectError::Stalled => CallError::timed_out(),
             CollectError::Broken(text) => CallError::Unreachable(text),
         })?;
-    Ok(Answer {
+    Ok(BufferedResponse {
         status: parts.status,
         headers: parts.headers,
         body,

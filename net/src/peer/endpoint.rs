@@ -29,11 +29,11 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpSocket;
 use tokio::time::{Sleep, sleep, timeout};
 
+use super::config::TransportConfig;
 use super::limits::{
     HANDSHAKE_TIMEOUT, IO_TIMEOUT, PIPELINE_WORKERS, PROBE_INTERVAL, RENEWALS_MAX,
 };
 use super::security::Secured;
-use super::wire::Wire;
 use crate::rt::{Executor, Stream, TcpStream, Timer};
 
 /// A peer URL that can be dialled.
@@ -47,7 +47,7 @@ pub struct Endpoint {
 /// What members speak.
 const SCHEMES: [&str; 4] = ["http", "https", "unix", "unixs"];
 /// The schemes of Unix sockets, in plain text and with TLS.
-const UNIX: [&str; 2] = ["unix", "unixs"];
+const UNIX_SCHEMES: [&str; 2] = ["unix", "unixs"];
 
 /// Why a peer URL cannot be dialled.
 #[derive(Debug, Error)]
@@ -77,7 +77,7 @@ impl Endpoint {
             url: url.to_owned(),
             reason,
         };
-        if let Some(scheme) = url.split(':').next().filter(|it| UNIX.contains(it)) {
+        if let Some(scheme) = url.split(':').next().filter(|it| UNIX_SCHEMES.contains(it)) {
             // The name of a socket need not be a URL's where it is only dialled.
             let bare = || {
                 url.split_once("://")
@@ -91,7 +91,7 @@ impl Endpoint {
         // Older members' lists may hold one that ends so.
         let bare = url.strip_suffix('/');
         let bare = bare.filter(|bare| bare.starts_with("http") && !bare.ends_with('/'));
-        let read =
+        let parsed =
             Url::parse(bare.unwrap_or(url)).map_err(|reason| match url.split_once("://") {
                 Some((scheme, _)) if !SCHEMES.contains(&scheme) => EndpointError::Scheme {
                     url: url.to_owned(),
@@ -99,17 +99,17 @@ impl Endpoint {
                 },
                 _ => malformed(reason),
             })?;
-        let scheme = read.scheme.as_str();
-        if read.host.is_empty() {
+        let scheme = parsed.scheme.as_str();
+        if parsed.host.is_empty() {
             return Err(malformed("missing host".to_owned()));
         }
-        let port = match read.port {
+        let port = match parsed.port {
             // As for any URL without a port.
-            0 if read.scheme.is_tls() => 443,
+            0 if parsed.scheme.is_tls() => 443,
             0 => 80,
             port => port,
         };
-        let authority = Url::at(read.scheme, &read.host, port).address();
+        let authority = Url::at(parsed.scheme, &parsed.host, port).address();
         Ok(Self {
             scheme: Scheme::try_from(scheme).expect("it is a scheme"),
             authority: Authority::try_from(authority)
@@ -155,7 +155,7 @@ impl fmt::Debug for Endpoint {
 pub(crate) type HttpClient = Client<Connector, Full<Bytes>>;
 
 /// An HTTP/1.1 client that makes its connections like this.
-pub(crate) fn http_client<B>(wire: &Wire) -> Client<Connector, B>
+pub(crate) fn http_client<B>(config: &TransportConfig) -> Client<Connector, B>
 where
     B: Body<Data = Bytes> + Send,
 {
@@ -163,13 +163,15 @@ where
         .pool_timer(Timer::new())
         .pool_idle_timeout((PROBE_INTERVAL + IO_TIMEOUT) / 2)
         .pool_max_idle_per_host(PIPELINE_WORKERS + 2 + RENEWALS_MAX)
-        .build(Connector { wire: wire.clone() })
+        .build(Connector {
+            config: config.clone(),
+        })
 }
 
 /// Makes connections to peers.
 #[derive(Clone, Debug)]
 pub(crate) struct Connector {
-    wire: Wire,
+    config: TransportConfig,
 }
 
 impl tower::Service<Uri> for Connector {
@@ -182,19 +184,19 @@ impl tower::Service<Uri> for Connector {
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        let wire = self.wire.clone();
+        let config = self.config.clone();
         Box::pin(async move {
-            let late = |words| move |_| io::Error::new(io::ErrorKind::TimedOut, words);
-            let dialled = timeout(wire.dial_timeout, dial(&uri, wire.local_address)).await;
-            let stream = dialled.map_err(late("dial timed out"))??;
+            let timed_out = |message| move |_| io::Error::new(io::ErrorKind::TimedOut, message);
+            let dialed = timeout(config.dial_timeout, dial(&uri, config.local_address)).await;
+            let stream = dialed.map_err(timed_out("dial timed out"))??;
             if !is_tls(&uri) {
-                return Ok(TokioIo::new(Connection::new(stream, wire.write_timeout)?));
+                return Ok(TokioIo::new(Connection::new(stream, config.write_timeout)?));
             }
-            let secured = timeout(HANDSHAKE_TIMEOUT, secure(&wire, &uri, stream)).await;
-            let secured = secured.map_err(late("the TLS handshake timed out"))??;
+            let secured = timeout(HANDSHAKE_TIMEOUT, secure(&config, &uri, stream)).await;
+            let secured = secured.map_err(timed_out("the TLS handshake timed out"))??;
             Ok(TokioIo::new(Connection::secured(
                 secured,
-                wire.write_timeout,
+                config.write_timeout,
             )))
         })
     }
@@ -220,7 +222,7 @@ async fn dial(uri: &Uri, local: Option<IpAddr>) -> io::Result<Stream> {
 /// Connects from this address; to those of the other's addresses only that are of its kind.
 #[cfg(not(madsim))]
 async fn dial_from(local: IpAddr, remote: (&str, u16)) -> io::Result<Stream> {
-    let mut last = io::Error::other("no suitable address found");
+    let mut last_error = io::Error::other("no suitable address found");
     for remote in tokio::net::lookup_host(remote).await? {
         if remote.is_ipv4() != local.is_ipv4() {
             continue;
@@ -232,10 +234,10 @@ async fn dial_from(local: IpAddr, remote: (&str, u16)) -> io::Result<Stream> {
         socket.bind(SocketAddr::new(local, 0))?;
         match socket.connect(remote).await {
             Ok(stream) => return Ok(stream.into()),
-            Err(error) => last = error,
+            Err(error) => last_error = error,
         }
     }
-    Err(last)
+    Err(last_error)
 }
 
 #[cfg(madsim)]
@@ -255,7 +257,7 @@ fn is_tls(uri: &Uri) -> bool {
         .is_some_and(|scheme| matches!(scheme.as_str(), "https" | "unixs"))
 }
 
-async fn secure(wire: &Wire, uri: &Uri, stream: Stream) -> io::Result<Secured> {
+async fn secure(config: &TransportConfig, uri: &Uri, stream: Stream) -> io::Result<Secured> {
     let (Some(scheme), Some(authority)) = (uri.scheme(), uri.authority()) else {
         return Err(io::Error::other("an endpoint has a scheme and a place"));
     };
@@ -265,7 +267,7 @@ async fn secure(wire: &Wire, uri: &Uri, stream: Stream) -> io::Result<Secured> {
         None => host(authority),
     };
     stream.set_nodelay(true)?;
-    match &wire.tls {
+    match &config.tls {
         Some(tls) => tls.connect(name, stream).await,
         None => Err(io::Error::other(
             "the peer URL requires TLS, but peer TLS is not configured",
@@ -285,7 +287,7 @@ async fn dial_unix(_: &Path) -> io::Result<Stream> {
 
 /// The path that the authority of a Unix socket's endpoint stands for.
 fn socket_path(scheme: &Scheme, authority: &Authority) -> Option<PathBuf> {
-    if !UNIX.contains(&scheme.as_str()) {
+    if !UNIX_SCHEMES.contains(&scheme.as_str()) {
         return None;
     }
     let digits = authority.as_str();
@@ -334,7 +336,7 @@ impl Connection {
     }
 
     /// Turns a wait that has lasted too long into an error.
-    fn limit<T>(
+    fn apply_write_timeout<T>(
         &mut self,
         cx: &mut Context<'_>,
         progress: Poll<io::Result<T>>,
@@ -379,7 +381,7 @@ impl AsyncWrite for Connection {
             Transport::Plain(stream) => Pin::new(stream).poll_write(cx, buf),
             Transport::Secured(stream) => Pin::new(stream).poll_write(cx, buf),
         };
-        self.limit(cx, written)
+        self.apply_write_timeout(cx, written)
     }
 
     fn poll_write_vectored(
@@ -391,7 +393,7 @@ impl AsyncWrite for Connection {
             Transport::Plain(stream) => Pin::new(stream).poll_write_vectored(cx, bufs),
             Transport::Secured(stream) => Pin::new(stream).poll_write_vectored(cx, bufs),
         };
-        self.limit(cx, written)
+        self.apply_write_timeout(cx, written)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -431,7 +433,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_peer_that_does_not_read_is_given_up() {
+    async fn write_times_out_when_peer_does_not_read() {
         let listener = TcpListener::bind("127.0.0.1:0")
             .await
             .expect("a port is free");
@@ -452,7 +454,7 @@ mod tests {
 
     #[cfg(target_os = "linux")]
     #[tokio::test]
-    async fn a_connection_comes_from_the_address_that_is_asked_for() {
+    async fn connection_uses_configured_local_address() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let port = listener.local_addr().expect("bound").port();
         for (local, url) in [
@@ -460,19 +462,19 @@ mod tests {
             ("127.0.0.3", format!("http://localhost:{port}")),
         ] {
             let local: IpAddr = local.parse().expect("an address");
-            let mut wire = Wire::new(IO_TIMEOUT);
-            wire.local_address = Some(local);
+            let mut config = TransportConfig::new(IO_TIMEOUT);
+            config.local_address = Some(local);
             let endpoint = Endpoint::parse(&url).expect("valid");
-            let dialled = tower::Service::call(&mut Connector { wire }, endpoint.uri("/")).await;
-            let _stream = dialled.expect("it listens");
+            let dialed = tower::Service::call(&mut Connector { config }, endpoint.uri("/")).await;
+            let _stream = dialed.expect("it listens");
             let (_, from) = listener.accept().await.expect("accepts");
             assert_eq!(from.ip(), local, "{url}");
         }
-        let mut wire = Wire::new(IO_TIMEOUT);
-        wire.local_address = Some("::1".parse().expect("an address"));
+        let mut config = TransportConfig::new(IO_TIMEOUT);
+        config.local_address = Some("::1".parse().expect("an address"));
         let endpoint = Endpoint::parse(&format!("http://127.0.0.1:{port}")).expect("valid");
-        let dialled = tower::Service::call(&mut Connector { wire }, endpoint.uri("/")).await;
-        let error = dialled.expect_err("addresses of two kinds").to_string();
+        let dialed = tower::Service::call(&mut Connector { config }, endpoint.uri("/")).await;
+        let error = dialed.expect_err("addresses of two kinds").to_string();
         assert_eq!(error, "no suitable address found");
     }
 
@@ -499,15 +501,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn https_is_never_spoken_in_the_clear() {
+    async fn https_never_falls_back_to_plaintext() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("bound");
         let endpoint = Endpoint::parse(&format!("https://{address}")).expect("valid");
         let mut connector = Connector {
-            wire: Wire::new(IO_TIMEOUT),
+            config: TransportConfig::new(IO_TIMEOUT),
         };
-        let dialled = tower::Service::call(&mut connector, endpoint.uri("/")).await;
-        let error = dialled.expect_err("there is no TLS").to_string();
+        let dialed = tower::Service::call(&mut connector, endpoint.uri("/")).await;
+        let error = dialed.expect_err("there is no TLS").to_string();
         assert_eq!(
             error,
             "the peer URL requires TLS, but peer TLS is not configured"
@@ -527,7 +529,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_dialled_is_refused_when_parsed() {
+    fn invalid_peer_urls_are_rejected() {
         for bad in [
             "",
             "10.0.0.9:2380",

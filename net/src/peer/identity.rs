@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn own_headers_pass_and_read_as_etcds() {
+    fn own_headers_are_valid_and_match_etcd() {
         assert_eq!(checked(|_| ()), Ok(()));
         let headers = identity().headers();
         assert_eq!(headers["x-server-from"], "abc");
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn a_foreign_or_missing_cluster_is_refused() {
+    fn wrong_or_missing_cluster_id_is_rejected() {
         assert_eq!(
             checked(set(&X_CLUSTER_ID, "dee")),
             Err(Refusal::ClusterIdMismatch)

@@ -93,7 +93,7 @@ struct HashRequest {
 
 /// Its answer; zeros are left out, the header holds the revision only.
 #[derive(Serialize, Deserialize)]
-struct HashAnswer {
+struct HashResponse {
     #[serde(default)]
     header: HashRequest,
     #[serde(default, skip_serializing_if = "is_zero_u32")]
@@ -112,29 +112,29 @@ pub(crate) fn read_hash_request(body: &[u8]) -> Result<i64, serde_json::Error> {
     serde_json::from_slice::<HashRequest>(body).map(|request| request.revision)
 }
 
-pub(crate) fn write_hash_answer(answer: &pb::HashKvResponse) -> Vec<u8> {
-    let answer = HashAnswer {
+pub(crate) fn write_hash_response(response: &pb::HashKvResponse) -> Vec<u8> {
+    let response = HashResponse {
         header: HashRequest {
-            revision: answer.header.as_ref().map_or(0, |header| header.revision),
+            revision: response.header.as_ref().map_or(0, |header| header.revision),
         },
-        hash: answer.hash,
-        compact_revision: answer.compact_revision,
-        hash_revision: answer.hash_revision,
+        hash: response.hash,
+        compact_revision: response.compact_revision,
+        hash_revision: response.hash_revision,
     };
-    serde_json::to_vec(&answer).expect("numbers")
+    serde_json::to_vec(&response).expect("numbers")
 }
 
-pub(crate) fn read_hash_answer(body: &[u8]) -> Result<pb::HashKvResponse, serde_json::Error> {
-    let answer: HashAnswer = serde_json::from_slice(body)?;
+pub(crate) fn read_hash_response(body: &[u8]) -> Result<pb::HashKvResponse, serde_json::Error> {
+    let response: HashResponse = serde_json::from_slice(body)?;
     let header = pb::ResponseHeader {
-        revision: answer.header.revision,
+        revision: response.header.revision,
         ..pb::ResponseHeader::default()
     };
     Ok(pb::HashKvResponse {
         header: Some(header),
-        hash: answer.hash,
-        compact_revision: answer.compact_revision,
-        hash_revision: answer.hash_revision,
+        hash: response.hash,
+        compact_revision: response.compact_revision,
+        hash_revision: response.hash_revision,
     })
 }
 
@@ -159,7 +159,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn members_read_as_etcds() {
+    fn member_json_matches_etcd() {
         let voter = pb::Member {
             id: 10_501_334_649_042_878_790,
             name: "m1".to_owned(),
@@ -196,8 +196,8 @@ mod tests {
     }
 
     #[test]
-    fn hashes_keep_the_revision_that_says_never_compacted() {
-        let answer = pb::HashKvResponse {
+    fn hash_json_preserves_negative_compact_revision() {
+        let response = pb::HashKvResponse {
             header: Some(pb::ResponseHeader {
                 revision: 7,
                 ..Default::default()
@@ -206,11 +206,11 @@ mod tests {
             compact_revision: -1,
             hash_revision: 7,
         };
-        let written = write_hash_answer(&answer);
+        let written = write_hash_response(&response);
         let expected =
             r#"{"header":{"revision":7},"hash":12,"compact_revision":-1,"hash_revision":7}"#;
         assert_eq!(std::str::from_utf8(&written).expect("text"), expected);
-        assert_eq!(read_hash_answer(&written).expect("own text"), answer);
+        assert_eq!(read_hash_response(&written).expect("own text"), response);
         assert_eq!(
             read_hash_request(&write_hash_request(3)).expect("own text"),
             3

@@ -1,13 +1,14 @@
 //! Every limit and interval of the peer transport, with its reason. Most are part of the protocol: the other side is
 //! built around the same number.
 
+pub use crate::compat::peer_limits::*;
 use std::time::Duration;
 
 /// Messages that wait in one lane of one peer; more are dropped and the peer is reported unreachable. etcd's number.
-pub const LANE_MESSAGES_MAX: usize = 4096;
+pub const SEND_QUEUE_MESSAGES_MAX: usize = 4096;
 
 /// Bytes that wait in one lane of one peer: a count alone would allow 4 GiB of entries of 1 MiB.
-pub const LANE_BYTES_MAX: usize = 128 << 20;
+pub const SEND_QUEUE_BYTES_MAX: usize = 128 << 20;
 
 /// Messages that wait for a POST to one peer. It carries traffic only while no stream is up.
 pub const PIPELINE_MESSAGES_MAX: usize = 64;
@@ -28,16 +29,16 @@ pub const SNAPSHOT_MESSAGE_BYTES_MAX: usize = 64 << 20;
 pub const SNAPSHOT_SLICE_BYTES: usize = 128 << 10;
 
 /// A snapshot of which the receiver takes no more for this long has failed; it also has this long to store the end of it.
-pub const SNAPSHOT_PATIENCE: Duration = Duration::from_secs(60);
+pub const SNAPSHOT_STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Bodies of lease calls: etcd's limit.
 pub const LEASE_REQUEST_BYTES_MAX: usize = 64 << 10;
 
 /// Answers to small calls (versions, members, hashes): far above what they need.
-pub const ANSWER_BYTES_MAX: usize = 1 << 20;
+pub const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 /// Answers to lease calls, which may list every key of a lease: etcd's limit.
-pub const LEASE_ANSWER_BYTES_MAX: usize = 100 << 20;
+pub const LEASE_RESPONSE_BYTES_MAX: usize = 100 << 20;
 
 /// What a stream's buffer may grow by in one step, whatever length a frame claims to have.
 pub const BUFFER_STEP_BYTES: usize = 1 << 20;

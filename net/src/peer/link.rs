@@ -9,12 +9,12 @@ use tokio::task::AbortHandle;
 use tokio::time::Instant;
 use tracing::{error, info, warn};
 
-use super::claims::Claims;
 use super::codec::Stream;
-use super::lane::{Lane, Offer};
+use super::duplicate::DuplicateDetector;
 use super::limits::PIPELINE_WORKERS;
 use super::picker::EndpointPicker;
 use super::pipeline::{self, Pipeline};
+use super::send_queue::{OfferResult, SendQueue};
 use super::status::{PeerStatus, Status};
 use super::transport::Shared;
 use super::{probe, reader};
@@ -25,29 +25,29 @@ pub(super) struct Link {
     urls: Vec<String>,
     pub(super) picker: Arc<EndpointPicker>,
     pub(super) status: Arc<Status>,
-    msgapp: Arc<Lane>,
-    message: Arc<Lane>,
+    msgapp: Arc<SendQueue>,
+    message: Arc<SendQueue>,
     pub(super) pipeline: Arc<Pipeline>,
     /// Which processes have opened streams as this member.
-    claims: Mutex<Claims>,
-    _tasks: Tasks,
+    duplicates: Mutex<DuplicateDetector>,
+    _tasks: AbortOnDrop,
 }
 
 /// A sender that is no member yet, as far as this one knows; dropping it ends its tasks.
 #[derive(Debug)]
 pub(super) struct Remote {
     pub(super) pipeline: Arc<Pipeline>,
-    _tasks: Tasks,
+    _tasks: AbortOnDrop,
 }
 
 /// Ends its tasks when dropped.
 #[derive(Debug)]
-struct Tasks(Vec<AbortHandle>);
+struct AbortOnDrop(Vec<AbortHandle>);
 
 /// The ways to a peer, as far as waking goes.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Way {
-    Lane(Stream),
+pub(super) enum Route {
+    Stream(Stream),
     Pipeline,
 }
 
@@ -76,18 +76,21 @@ impl Link {
             urls,
             picker,
             status,
-            msgapp: Arc::new(Lane::new(Stream::MsgApp)),
-            message: Arc::new(Lane::new(Stream::Message)),
+            msgapp: Arc::new(SendQueue::new(Stream::MsgApp)),
+            message: Arc::new(SendQueue::new(Stream::Message)),
             pipeline,
-            claims: Mutex::default(),
-            _tasks: Tasks(tasks),
+            duplicates: Mutex::default(),
+            _tasks: AbortOnDrop(tasks),
         }
     }
 
     /// A process opens a stream as this member. Says so if another one has done that since this one did.
-    pub(super) fn claim(&self, member: MemberId, process: &str) {
-        let mut claims = self.claims.lock().unwrap_or_else(PoisonError::into_inner);
-        if claims.claim(process, Instant::now()) {
+    pub(super) fn check_duplicate(&self, member: MemberId, process: &str) {
+        let mut duplicates = self
+            .duplicates
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        if duplicates.observe(process, Instant::now()) {
             error!(
                 peer = %format_args!("{:x}", member.0),
                 "two processes are using the same member ID, so a data directory was copied. \
@@ -106,13 +109,13 @@ impl Link {
     }
 
     /// The state of the link.
-    pub(super) fn read(&self) -> PeerStatus {
+    pub(super) fn read_status(&self) -> PeerStatus {
         self.status
-            .read(Stream::ALL.map(|stream| self.lane(stream).is_attached()))
+            .read(Stream::ALL.map(|stream| self.send_queue(stream).is_attached()))
     }
 
     /// The lane that the peer drains through this stream.
-    pub(super) fn lane(&self, stream: Stream) -> &Arc<Lane> {
+    pub(super) fn send_queue(&self, stream: Stream) -> &Arc<SendQueue> {
         match stream {
             Stream::MsgApp => &self.msgapp,
             Stream::Message => &self.message,
@@ -120,10 +123,10 @@ impl Link {
     }
 
     /// Queues a message on the best way that is open; `None` when it was dropped.
-    pub(super) fn offer(&self, mut message: Message) -> Option<Way> {
+    pub(super) fn offer(&self, mut message: Message) -> Option<Route> {
         if message.r#type == i32::from(MessageType::MsgSnap) {
             // A snapshot is more than this message: it has a way of its own.
-            return self.dropped("a snapshot cannot be sent as a message");
+            return self.record_drop("a snapshot cannot be sent as a message");
         }
         let is_append = message.r#type == i32::from(MessageType::MsgApp);
         let streams: &[Stream] = if is_append {
@@ -132,19 +135,19 @@ impl Link {
             &[Stream::Message]
         };
         for stream in streams {
-            match self.lane(*stream).offer(message) {
-                Offer::Queued => return Some(Way::Lane(*stream)),
-                Offer::Full => return self.dropped("sending buffer is full"),
-                Offer::Detached(back) => message = back,
+            match self.send_queue(*stream).offer(message) {
+                OfferResult::Queued => return Some(Route::Stream(*stream)),
+                OfferResult::Full => return self.record_drop("sending buffer is full"),
+                OfferResult::Detached(returned) => message = returned,
             }
         }
         if self.pipeline.offer(message) {
-            return Some(Way::Pipeline);
+            return Some(Route::Pipeline);
         }
-        self.dropped("sending buffer is full")
+        self.record_drop("sending buffer is full")
     }
 
-    fn dropped(&self, reason: &str) -> Option<Way> {
+    fn record_drop(&self, reason: &str) -> Option<Route> {
         let before = self.status.sent_failures.fetch_add(1, Ordering::Relaxed);
         // Of a burst, the first and then every thousandth.
         if before.is_multiple_of(1000) {
@@ -168,7 +171,7 @@ impl Remote {
         let tasks = start_pipeline(shared, member, &picker, &status, &pipeline);
         Some(Self {
             pipeline,
-            _tasks: Tasks(tasks),
+            _tasks: AbortOnDrop(tasks),
         })
     }
 }
@@ -180,7 +183,7 @@ impl Drop for Link {
     }
 }
 
-impl Drop for Tasks {
+impl Drop for AbortOnDrop {
     fn drop(&mut self) {
         for task in &self.0 {
             task.abort();

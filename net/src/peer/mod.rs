@@ -14,34 +14,35 @@
 
 pub mod limits;
 
-mod claims;
 mod client;
 mod codec;
+mod config;
+mod duplicate;
 mod endpoint;
 mod identity;
 mod json;
-mod lane;
 mod link;
 mod picker;
 mod pipeline;
 mod probe;
 mod reader;
 mod security;
+mod send_queue;
 mod service;
 mod snapshot;
 mod status;
 mod transport;
-mod wire;
 
+pub use crate::compat::peer::*;
 pub use client::{CallError, PeerClient};
 pub use codec::{DecodeError, Decoder, Stream};
+pub use config::TransportConfig;
 pub use endpoint::{Connection, Endpoint, EndpointError};
 pub use identity::{Identity, MIN_CLUSTER_VERSION, Refusal, SERVER_VERSION};
 pub use json::Versions;
-pub use lane::LaneBody;
 pub use security::PeerTls;
+pub use send_queue::SendQueueBody;
 pub use service::{LocalNode, PeerBody, Service};
 pub use snapshot::IncomingSnapshot;
 pub use status::PeerStatus;
 pub use transport::{PeerEvent, Transport};
-pub use wire::Wire;

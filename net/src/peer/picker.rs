@@ -9,11 +9,11 @@ use super::endpoint::Endpoint;
 /// The endpoints of a peer and which of them is used at the moment.
 #[derive(Debug, Default)]
 pub(crate) struct EndpointPicker {
-    state: Mutex<Picked>,
+    state: Mutex<PickerState>,
 }
 
 #[derive(Debug, Default)]
-struct Picked {
+struct PickerState {
     endpoints: Vec<Endpoint>,
     /// Below the length, unless there is none.
     current: usize,
@@ -25,7 +25,7 @@ impl EndpointPicker {
         let parsed = urls.map(|url| {
             Endpoint::parse(url).inspect_err(|error| warn!(%error, "ignored invalid peer URL"))
         });
-        *self.lock() = Picked {
+        *self.lock() = PickerState {
             endpoints: parsed.filter_map(Result::ok).collect(),
             current: 0,
         };
@@ -38,7 +38,7 @@ impl EndpointPicker {
     }
 
     /// Goes on to the next endpoint, if this one is still the one in use.
-    pub(crate) fn unreachable(&self, endpoint: &Endpoint) {
+    pub(crate) fn mark_unreachable(&self, endpoint: &Endpoint) {
         let mut state = self.lock();
         if state.endpoints.get(state.current) == Some(endpoint) {
             state.current = (state.current + 1) % state.endpoints.len();
@@ -50,7 +50,7 @@ impl EndpointPicker {
         self.lock().endpoints.clone()
     }
 
-    fn lock(&self) -> MutexGuard<'_, Picked> {
+    fn lock(&self) -> MutexGuard<'_, PickerState> {
         // Both fields are replaced together.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -13,7 +13,7 @@ use quorate_proto::raftpb::Message;
 use tokio::sync::Notify;
 
 use super::client::{CallError, PROTOBUF, call};
-use super::limits::{ANSWER_BYTES_MAX, PIPELINE_MESSAGES_MAX};
+use super::limits::{PIPELINE_MESSAGES_MAX, RESPONSE_BYTES_MAX};
 use super::picker::EndpointPicker;
 use super::status::Status;
 use super::transport::{PeerEvent, Shared};
@@ -22,23 +22,23 @@ use super::transport::{PeerEvent, Shared};
 #[derive(Debug, Default)]
 pub(crate) struct Pipeline {
     queue: Mutex<VecDeque<Message>>,
-    filled: Notify,
+    not_empty: Notify,
 }
 
 impl Pipeline {
     /// Queues a message without waking a task; false when there is no room.
     pub(crate) fn offer(&self, message: Message) -> bool {
         let mut queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
-        let room = queue.len() < PIPELINE_MESSAGES_MAX;
-        if room {
+        let has_capacity = queue.len() < PIPELINE_MESSAGES_MAX;
+        if has_capacity {
             queue.push_back(message);
         }
-        room
+        has_capacity
     }
 
     /// Wakes a worker, which wakes the next if there is more.
     pub(crate) fn wake(&self) {
-        self.filled.notify_one();
+        self.not_empty.notify_one();
     }
 
     async fn take(&self) -> Message {
@@ -52,7 +52,7 @@ impl Pipeline {
             }
             match message {
                 Some(message) => return message,
-                None => self.filled.notified().await,
+                None => self.not_empty.notified().await,
             }
         }
     }
@@ -79,7 +79,7 @@ impl Worker {
                     self.status.activate();
                     self.status.sent_bytes.fetch_add(bytes, Ordering::Relaxed);
                 }
-                Err(error) => self.failed(&error),
+                Err(error) => self.report_failure(&error),
             }
         }
     }
@@ -91,25 +91,25 @@ impl Worker {
             .ok_or_else(|| CallError::Unreachable("no peer URL".to_owned()))?;
         let mut headers = self.shared.headers.clone();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static(PROTOBUF));
-        let answer = call(
+        let response = call(
             self.shared.http(),
             Method::POST,
             endpoint.uri("/raft"),
             headers,
             body,
-            ANSWER_BYTES_MAX,
+            RESPONSE_BYTES_MAX,
         )
         .await;
-        let refused = match answer {
-            Ok(answer) if answer.status == StatusCode::NO_CONTENT => return Ok(()),
-            Ok(answer) => answer.into_error(),
+        let failure = match response {
+            Ok(response) if response.status == StatusCode::NO_CONTENT => return Ok(()),
+            Ok(response) => response.into_error(),
             Err(error) => error,
         };
-        self.picker.unreachable(&endpoint);
-        Err(refused)
+        self.picker.mark_unreachable(&endpoint);
+        Err(failure)
     }
 
-    fn failed(&self, error: &CallError) {
+    fn report_failure(&self, error: &CallError) {
         self.status.deactivate("pipeline", &error.to_string());
         self.status.sent_failures.fetch_add(1, Ordering::Relaxed);
         let mut events = vec![PeerEvent::Unreachable(self.peer)];

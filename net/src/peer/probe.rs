@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep_until};
 
 use super::client::call;
-use super::limits::{ANSWER_BYTES_MAX, PROBE_INTERVAL};
+use super::limits::{PROBE_INTERVAL, RESPONSE_BYTES_MAX};
 use super::picker::EndpointPicker;
 use super::status::Status;
 use super::transport::Shared;
@@ -27,7 +27,7 @@ struct Health {
 }
 
 /// The body of an answer given now.
-pub(crate) fn answer() -> Vec<u8> {
+pub(crate) fn response_body() -> Vec<u8> {
     let since_epoch = SystemTime::now()
         .duration_since(SystemTime::UNIX_EPOCH)
         .unwrap_or_default();
@@ -46,20 +46,21 @@ pub(crate) async fn run(shared: Arc<Shared>, picker: Arc<EndpointPicker>, status
         let started = Instant::now();
         if let Some(endpoint) = picker.pick() {
             let (headers, body) = (HeaderMap::new(), Bytes::new());
-            let answer = call(
+            let response = call(
                 shared.http(),
                 Method::GET,
                 endpoint.uri(PATH),
                 headers,
                 body,
-                ANSWER_BYTES_MAX,
+                RESPONSE_BYTES_MAX,
             )
             .await;
-            let healthy = answer.is_ok_and(|answer| {
-                answer.status == StatusCode::OK
-                    && serde_json::from_slice::<Health>(&answer.body).is_ok_and(|health| health.ok)
+            let healthy = response.is_ok_and(|response| {
+                response.status == StatusCode::OK
+                    && serde_json::from_slice::<Health>(&response.body)
+                        .is_ok_and(|health| health.ok)
             });
-            status.probed(healthy.then(|| started.elapsed()));
+            status.record_probe(healthy.then(|| started.elapsed()));
         }
         sleep_until(started + PROBE_INTERVAL).await;
     }
@@ -95,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn moments_are_written_as_calendar_time() {
+    fn timestamps_are_formatted_as_rfc3339() {
         for (seconds, text) in [
             (0, "1970-01-01T00:00:00.000000000Z"),
             (951_782_399, "2000-02-28T23:59:59.000000000Z"),

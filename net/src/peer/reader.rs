@@ -19,7 +19,7 @@ use super::codec::{Decoder, Stream};
 use super::endpoint::Endpoint;
 use super::identity::{Refusal, X_RAFT_TO, hex};
 use super::limits::{
-    ANSWER_BYTES_MAX, FIRST_REDIAL_INTERVAL, IO_TIMEOUT, READ_BATCH_BYTES, REDIAL_INTERVAL,
+    FIRST_REDIAL_INTERVAL, IO_TIMEOUT, READ_BATCH_BYTES, REDIAL_INTERVAL, RESPONSE_BYTES_MAX,
 };
 use super::picker::EndpointPicker;
 use super::status::Status;
@@ -39,9 +39,9 @@ impl Reader {
     /// Dials, reads until the stream breaks, and dials again.
     pub(crate) async fn run(self) {
         let peer = format!("{:x}", self.peer.0);
-        let mut last_refusal = String::new();
+        let mut last_error = String::new();
         for interval in redial_intervals() {
-            let dialled = Instant::now();
+            let dialed = Instant::now();
             let reason = match self.dial().await {
                 Ok(body) => {
                     info!(
@@ -49,7 +49,7 @@ impl Reader {
                         "remote-peer-id" = peer,
                         "established TCP streaming connection with remote peer"
                     );
-                    last_refusal.clear();
+                    last_error.clear();
                     self.status.activate();
                     let reason = self.read(body).await;
                     warn!(
@@ -66,20 +66,20 @@ impl Reader {
                 Err(error) => {
                     let reason = error.to_string();
                     // A peer that is down refuses ten times a second for the same reason.
-                    if reason != last_refusal {
-                        self.log_refusal(&error);
-                        last_refusal.clone_from(&reason);
+                    if reason != last_error {
+                        self.log_dial_error(&error);
+                        last_error.clone_from(&reason);
                     }
                     reason
                 }
             };
             self.status.deactivate(self.stream.name(), &reason);
-            sleep_until(dialled + interval).await;
+            sleep_until(dialed + interval).await;
         }
     }
 
     /// In etcd's words where scripts look for them.
-    fn log_refusal(&self, error: &CallError) {
+    fn log_dial_error(&self, error: &CallError) {
         let (peer, stream) = (format!("{:x}", self.peer.0), self.stream.name());
         if error.is_from_other_cluster() {
             warn!(
@@ -99,7 +99,7 @@ impl Reader {
             .ok_or_else(|| CallError::Unreachable("no peer URL".to_owned()))?;
         let result = self.open(&endpoint).await;
         if let Err(error) = &result {
-            self.picker.unreachable(&endpoint);
+            self.picker.mark_unreachable(&endpoint);
             if error.is_removal() {
                 self.shared
                     .deliver(vec![PeerEvent::Removed { by: self.peer }]);
@@ -120,11 +120,11 @@ impl Reader {
         *request.headers_mut() = self.shared.headers.clone();
         request.headers_mut().insert(&X_RAFT_TO, self.receiver());
 
-        let answer = timeout(
-            self.shared.wire.dial_timeout + IO_TIMEOUT,
+        let pending_response = timeout(
+            self.shared.config.dial_timeout + IO_TIMEOUT,
             self.shared.http().request(request),
         );
-        let response = answer
+        let response = pending_response
             .await
             .map_err(|_| CallError::timed_out())?
             .map_err(CallError::unreachable)?;
@@ -132,7 +132,7 @@ impl Reader {
             return Ok(response.into_body());
         }
         let status = response.status();
-        let text = collect(response.into_body(), ANSWER_BYTES_MAX)
+        let text = collect(response.into_body(), RESPONSE_BYTES_MAX)
             .await
             .unwrap_or_default();
         Err(CallError::Refused {
@@ -165,7 +165,7 @@ impl Reader {
     /// Waits for bytes, then takes all that have arrived, up to one batch.
     async fn fill(&self, body: &mut Incoming, buffer: &mut BytesMut) -> Result<(), String> {
         let before = buffer.len();
-        let mut next = timeout(self.shared.wire.read_timeout, body.frame())
+        let mut next = timeout(self.shared.config.read_timeout, body.frame())
             .await
             .map_err(|_| "timed out waiting for a heartbeat from the peer".to_owned())?;
         loop {
@@ -192,7 +192,7 @@ impl Reader {
     fn deliver(&self, messages: Vec<Message>) {
         let own = messages
             .into_iter()
-            .filter(|message| self.shared.is_addressee(message));
+            .filter(|message| self.shared.is_recipient(message));
         self.shared.deliver(
             own.map(|message| PeerEvent::Received {
                 from: MemberId(message.from),
@@ -214,7 +214,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_first_attempts_follow_each_other_quickly() {
+    fn redial_interval_backs_off_exponentially() {
         let intervals = redial_intervals().map(|interval| interval.as_millis());
         assert!(intervals.take(7).eq([5, 10, 20, 40, 80, 100, 100]));
     }

@@ -33,7 +33,7 @@ mod real {
     use crate::tls::{self, ClientTls, ServerTls, TlsError, TlsInfo};
 
     /// The peers' part of HTTP: streams are answers without end, one a connection.
-    const HTTP1: &str = "http/1.1";
+    const ALPN_HTTP1: &str = "http/1.1";
 
     /// How members recognise each other.
     #[derive(Clone, Debug)]
@@ -54,18 +54,18 @@ mod real {
             let server = if info.is_empty() {
                 None
             } else {
-                let server = ServerTls::new(&info)?.offering(&[HTTP1]);
-                Some(server.comparing_addresses(&info))
+                let server = ServerTls::new(&info)?.with_alpn_protocols(&[ALPN_HTTP1]);
+                Some(server.with_client_address_check(&info))
             };
-            let made = Self {
+            let peer_tls = Self {
                 info,
                 server,
                 client: Arc::default(),
             };
-            if made.server.is_some() || !made.info.trusted_ca_file.is_empty() {
-                made.client()?;
+            if peer_tls.server.is_some() || !peer_tls.info.trusted_ca_file.is_empty() {
+                peer_tls.client()?;
             }
-            Ok(made)
+            Ok(peer_tls)
         }
 
         /// Whether peers may connect by TLS.
@@ -115,13 +115,13 @@ mod real {
     }
 
     fn log_rejected(remote: Remote, error: &io::Error) {
-        let words = tls::reason(error);
+        let message = tls::reason(error);
         const REJECTED: &str = "rejected connection on peer endpoint";
         // A probe that only looks whether the port is open.
         if error.kind() == io::ErrorKind::UnexpectedEof {
-            debug!("remote-addr" = %remote, error = words, "{REJECTED}");
+            debug!("remote-addr" = %remote, error = message, "{REJECTED}");
         } else {
-            warn!("remote-addr" = %remote, error = words, "{REJECTED}");
+            warn!("remote-addr" = %remote, error = message, "{REJECTED}");
         }
     }
 }

@@ -25,25 +25,25 @@ use quorate_proto::decode;
 use quorate_proto::raftpb::Message;
 use tokio::time::{sleep, timeout};
 
-use super::client::{Answer, CallError, collect};
+use super::client::{BufferedResponse, CallError, collect};
 use super::endpoint::Connector;
 use super::limits::{
-    ANSWER_BYTES_MAX, IO_TIMEOUT, SNAPSHOT_MESSAGE_BYTES_MAX, SNAPSHOT_PATIENCE,
-    SNAPSHOT_SLICE_BYTES,
+    IO_TIMEOUT, RESPONSE_BYTES_MAX, SNAPSHOT_MESSAGE_BYTES_MAX, SNAPSHOT_SLICE_BYTES,
+    SNAPSHOT_STALL_TIMEOUT,
 };
 
 /// The client that snapshots go through.
 pub(crate) type SnapshotClient = Client<Connector, SnapshotBody>;
 
 /// What a snapshot's bytes are called.
-const OCTETS: &str = "application/octet-stream";
+const OCTET_STREAM: &str = "application/octet-stream";
 
 /// The body of the POST.
 #[derive(Debug)]
 pub(crate) struct SnapshotBody {
     /// Length and message, until they were sent.
     head: Option<Bytes>,
-    image: Bytes,
+    snapshot: Bytes,
     /// Counts the slices that were taken.
     progress: Arc<AtomicU64>,
 }
@@ -60,11 +60,11 @@ impl Body for SnapshotBody {
         if let Some(head) = self.head.take() {
             return Poll::Ready(Some(Ok(Frame::data(head))));
         }
-        if self.image.is_empty() {
+        if self.snapshot.is_empty() {
             return Poll::Ready(None);
         }
-        let slice = self.image.len().min(SNAPSHOT_SLICE_BYTES);
-        Poll::Ready(Some(Ok(Frame::data(self.image.split_to(slice)))))
+        let slice = self.snapshot.len().min(SNAPSHOT_SLICE_BYTES);
+        Poll::Ready(Some(Ok(Frame::data(self.snapshot.split_to(slice)))))
     }
 }
 
@@ -74,7 +74,7 @@ pub(crate) async fn send(
     uri: Uri,
     mut headers: HeaderMap,
     message: &Message,
-    image: Bytes,
+    snapshot: Bytes,
 ) -> Result<(), CallError> {
     let mut head = BytesMut::new();
     head.put_u64(message.encoded_len() as u64);
@@ -82,25 +82,25 @@ pub(crate) async fn send(
     let progress = Arc::new(AtomicU64::new(0));
     let body = SnapshotBody {
         head: Some(head.freeze()),
-        image,
+        snapshot,
         progress: Arc::clone(&progress),
     };
-    headers.insert(CONTENT_TYPE, HeaderValue::from_static(OCTETS));
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static(OCTET_STREAM));
     let mut request = Request::new(body);
     *request.method_mut() = Method::POST;
     *request.uri_mut() = uri;
     *request.headers_mut() = headers;
-    let answer = tokio::select! {
-        answer = client.request(request) => answer.map_err(CallError::unreachable)?,
-        () = stalled(&progress) => return Err(CallError::timed_out()),
+    let response = tokio::select! {
+        response = client.request(request) => response.map_err(CallError::unreachable)?,
+        () = wait_for_stall(&progress) => return Err(CallError::timed_out()),
     };
-    let (parts, body) = answer.into_parts();
+    let (parts, body) = response.into_parts();
     if parts.status == StatusCode::NO_CONTENT {
         return Ok(());
     }
-    let body = collect(body, ANSWER_BYTES_MAX).await.unwrap_or_default();
+    let body = collect(body, RESPONSE_BYTES_MAX).await.unwrap_or_default();
     let (status, headers) = (parts.status, parts.headers);
-    Err(Answer {
+    Err(BufferedResponse {
         status,
         headers,
         body,
@@ -109,15 +109,15 @@ pub(crate) async fn send(
 }
 
 /// Ends when nothing has moved for too long.
-async fn stalled(progress: &AtomicU64) {
-    let mut seen = 0;
+async fn wait_for_stall(progress: &AtomicU64) {
+    let mut previous = 0;
     loop {
-        sleep(SNAPSHOT_PATIENCE).await;
-        let now = progress.load(Ordering::Relaxed);
-        if now == seen {
+        sleep(SNAPSHOT_STALL_TIMEOUT).await;
+        let current = progress.load(Ordering::Relaxed);
+        if current == previous {
             return;
         }
-        seen = now;
+        previous = current;
     }
 }
 

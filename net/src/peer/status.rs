@@ -12,7 +12,7 @@ use tracing::{debug, info, warn};
 #[derive(Debug)]
 pub(crate) struct Status {
     member: MemberId,
-    link: Mutex<Link>,
+    link: Mutex<LinkHealth>,
     pub(crate) sent_bytes: AtomicU64,
     pub(crate) received_bytes: AtomicU64,
     pub(crate) sent_failures: AtomicU64,
@@ -21,7 +21,7 @@ pub(crate) struct Status {
 }
 
 #[derive(Debug, Default)]
-struct Link {
+struct LinkHealth {
     active_since: Option<Instant>,
     round_trip: Option<Duration>,
     probes: u64,
@@ -93,7 +93,7 @@ impl Status {
         }
     }
 
-    pub(crate) fn probed(&self, round_trip: Option<Duration>) {
+    pub(crate) fn record_probe(&self, round_trip: Option<Duration>) {
         let mut link = self.lock();
         link.healthy = round_trip.is_some();
         if round_trip.is_some() {
@@ -119,7 +119,7 @@ impl Status {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Link> {
+    fn lock(&self) -> MutexGuard<'_, LinkHealth> {
         // Plain fields, each set at once.
         self.link.lock().unwrap_or_else(PoisonError::into_inner)
     }

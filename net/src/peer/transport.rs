@@ -31,15 +31,15 @@ use tracing::{info, warn};
 
 use super::client::{CallError, PeerClient};
 use super::codec::Stream;
+use super::config::TransportConfig;
 use super::endpoint::{Endpoint, HttpClient, http_client};
 use super::identity::Identity;
 use super::json::Versions;
-use super::lane::LaneBody;
 use super::limits::{FORWARDED_MAX, IO_TIMEOUT, REMOTES_MAX, RENEWALS_MAX};
-use super::link::{Link, Remote, Way};
+use super::link::{Link, Remote, Route};
+use super::send_queue::SendQueueBody;
 use super::snapshot::{self, SnapshotClient};
 use super::status::PeerStatus;
-use super::wire::Wire;
 
 /// What the transport tells the member.
 #[derive(Clone, Debug, PartialEq)]
@@ -65,7 +65,7 @@ pub enum PeerEvent {
 }
 
 /// For so long what was sent to a member before its removal may still reach it.
-const FAREWELL: Duration = Duration::from_secs(1);
+const REMOVAL_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 /// The links to all other members. Dropping it ends them.
 #[derive(Debug)]
@@ -85,7 +85,7 @@ pub(crate) struct Shared {
     /// The headers of every request to a peer.
     pub(crate) headers: HeaderMap,
     pub(crate) client: PeerClient,
-    pub(crate) wire: Wire,
+    pub(crate) config: TransportConfig,
     pub(super) runtime: Handle,
     events: Box<dyn Fn(Vec<PeerEvent>) + Send + Sync>,
 }
@@ -104,18 +104,18 @@ impl Transport {
     /// when it cannot take more it may drop what it was given.
     pub fn new(
         identity: Identity,
-        wire: Wire,
+        config: TransportConfig,
         runtime: Handle,
         events: impl Fn(Vec<PeerEvent>) + Send + Sync + 'static,
     ) -> Self {
         let headers = identity.headers();
-        let client = PeerClient::new(&wire);
-        let snapshots = http_client(&wire);
+        let client = PeerClient::new(&config);
+        let snapshots = http_client(&config);
         let shared = Shared {
             identity,
             headers,
             client,
-            wire,
+            config,
             runtime,
             events: Box::new(events),
         };
@@ -134,8 +134,8 @@ impl Transport {
     }
 
     /// How connections are made and watched.
-    pub(crate) fn wire(&self) -> &Wire {
-        &self.shared.wire
+    pub(crate) fn config(&self) -> &TransportConfig {
+        &self.shared.config
     }
 
     /// For calls to URLs that need not belong to a peer.
@@ -157,7 +157,7 @@ impl Transport {
                 info!(peer = %format_args!("{:x}", member.0), "removed remote peer");
             }
             self.shared.runtime.spawn(async move {
-                tokio::time::sleep(FAREWELL).await;
+                tokio::time::sleep(REMOVAL_GRACE_PERIOD).await;
                 drop(removed);
             });
         }
@@ -179,26 +179,26 @@ impl Transport {
     /// Sends without waiting. Each lane that got something is woken once; what has no room, and what goes to a peer
     /// that cannot be reached, is dropped and reported as [`PeerEvent::Unreachable`].
     pub fn send(&self, messages: Vec<(MemberId, Message)>) {
-        let mut woken: Vec<(MemberId, Way)> = Vec::new();
+        let mut to_wake: Vec<(MemberId, Route)> = Vec::new();
         let mut dropped: Vec<MemberId> = Vec::new();
         let peers = self.lock();
         for (to, message) in messages {
-            let way = if let Some(link) = peers.members.get(&to) {
+            let route = if let Some(link) = peers.members.get(&to) {
                 link.offer(message)
             } else if let Some(remote) = peers.remotes.get(&to) {
-                remote.pipeline.offer(message).then_some(Way::Pipeline)
+                remote.pipeline.offer(message).then_some(Route::Pipeline)
             } else {
                 continue;
             };
-            match way {
-                Some(way) if !woken.contains(&(to, way)) => woken.push((to, way)),
+            match route {
+                Some(route) if !to_wake.contains(&(to, route)) => to_wake.push((to, route)),
                 Some(_) => {}
                 None if !dropped.contains(&to) => dropped.push(to),
                 None => {}
             }
         }
-        for (to, way) in woken {
-            peers.wake(to, way);
+        for (to, route) in to_wake {
+            peers.wake(to, route);
         }
         drop(peers);
         self.shared
@@ -211,7 +211,7 @@ impl Transport {
         &self,
         to: MemberId,
         message: Message,
-        image: Bytes,
+        snapshot: Bytes,
         done: impl FnOnce(bool) + Send + 'static,
     ) {
         let endpoint = self.lock().members.get(&to).and_then(|link| {
@@ -223,13 +223,13 @@ impl Transport {
         };
         let shared = Arc::clone(&self.shared);
         let client = self.snapshots.clone();
-        let bytes = image.len();
+        let bytes = snapshot.len();
         self.shared.runtime.spawn(async move {
             let peer = format!("{:x}", to.0);
             info!(peer, bytes, %endpoint, "sending database snapshot");
             let uri = endpoint.uri("/raft/snapshot");
             let headers = shared.headers.clone();
-            let sent = snapshot::send(&client, uri, headers, &message, image).await;
+            let sent = snapshot::send(&client, uri, headers, &message, snapshot).await;
             match &sent {
                 Ok(()) => {
                     status.activate();
@@ -238,7 +238,7 @@ impl Transport {
                 }
                 Err(error) => {
                     warn!(peer, bytes, %error, "failed to send database snapshot");
-                    picker.unreachable(&endpoint);
+                    picker.mark_unreachable(&endpoint);
                     status.deactivate("snapshot", &error.to_string());
                     status.sent_failures.fetch_add(1, Ordering::Relaxed);
                     shared.deliver(vec![PeerEvent::Unreachable(to)]);
@@ -250,7 +250,11 @@ impl Transport {
 
     /// The state of the link to each peer.
     pub fn statuses(&self) -> Vec<PeerStatus> {
-        self.lock().members.values().map(Link::read).collect()
+        self.lock()
+            .members
+            .values()
+            .map(Link::read_status)
+            .collect()
     }
 
     /// Asks every peer for its versions; `None` for those that do not answer.
@@ -283,7 +287,7 @@ impl Transport {
         token: Option<HeaderValue>,
     ) -> Result<Vec<pb::Member>, CallError> {
         let _permit = self.forwarding_permit().await?;
-        self.ask(leader, |client, endpoint| {
+        self.call_with_failover(leader, |client, endpoint| {
             let token = token.clone();
             async move { client.promote(&endpoint, learner, token).await }
         })
@@ -292,8 +296,8 @@ impl Transport {
 
     /// Renews a lease at the leader; the TTL in seconds.
     pub async fn lease_renew(&self, leader: MemberId, id: LeaseId) -> Result<i64, CallError> {
-        let _place = self.renewals.acquire().await.expect("it is never closed");
-        self.ask(leader, |client, endpoint| async move {
+        let _permit = self.renewals.acquire().await.expect("it is never closed");
+        self.call_with_failover(leader, |client, endpoint| async move {
             client.lease_renew(&endpoint, id).await
         })
         .await
@@ -307,7 +311,7 @@ impl Transport {
         keys: bool,
     ) -> Result<pb::LeaseTimeToLiveResponse, CallError> {
         let _permit = self.forwarding_permit().await?;
-        self.ask(leader, |client, endpoint| async move {
+        self.call_with_failover(leader, |client, endpoint| async move {
             client.lease_time_to_live(&endpoint, id, keys).await
         })
         .await
@@ -322,7 +326,7 @@ impl Transport {
     }
 
     /// Asks a member at one endpoint after the other, until one can be reached.
-    async fn ask<T, F>(
+    async fn call_with_failover<T, F>(
         &self,
         member: MemberId,
         call: impl Fn(PeerClient, Endpoint) -> F,
@@ -353,29 +357,32 @@ impl Transport {
         self.shared.deliver(events);
     }
 
-    pub(crate) fn knows(&self, member: MemberId) -> bool {
+    pub(crate) fn is_known_member(&self, member: MemberId) -> bool {
         self.lock().members.contains_key(&member)
     }
 
     /// A body that carries a lane to `from`, which has opened the stream; `None` for a member that we do not know.
-    pub(crate) fn attach(&self, from: MemberId, stream: Stream) -> Option<LaneBody> {
+    pub(crate) fn attach(&self, from: MemberId, stream: Stream) -> Option<SendQueueBody> {
         let peers = self.lock();
         let link = peers.members.get(&from)?;
         let shared = Arc::clone(&self.shared);
         let on_lost = Box::new(move || shared.deliver(vec![PeerEvent::Unreachable(from)]));
         link.status.activate();
-        Some(link.lane(stream).attach(Arc::clone(&link.status), on_lost))
+        Some(
+            link.send_queue(stream)
+                .attach(Arc::clone(&link.status), on_lost),
+        )
     }
 
     /// Remembers which process opens streams as a member.
-    pub(crate) fn claim(&self, from: MemberId, process: &str) {
+    pub(crate) fn check_duplicate(&self, from: MemberId, process: &str) {
         if let Some(link) = self.lock().members.get(&from) {
-            link.claim(from, process);
+            link.check_duplicate(from, process);
         }
     }
 
     /// Counts what a POST brought.
-    pub(crate) fn received(&self, from: MemberId, bytes: usize) {
+    pub(crate) fn record_received(&self, from: MemberId, bytes: usize) {
         if let Some(link) = self.lock().members.get(&from) {
             link.status
                 .received_bytes
@@ -419,7 +426,7 @@ impl Shared {
     }
 
     /// Whether a message is for this member.
-    pub(crate) fn is_addressee(&self, message: &Message) -> bool {
+    pub(crate) fn is_recipient(&self, message: &Message) -> bool {
         message.to == self.identity.member.0
     }
 }
@@ -433,10 +440,10 @@ impl fmt::Debug for Shared {
 }
 
 impl Peers {
-    fn wake(&self, to: MemberId, way: Way) {
-        match (way, self.members.get(&to)) {
-            (Way::Lane(stream), Some(link)) => link.lane(stream).wake(),
-            (Way::Pipeline, Some(link)) => link.pipeline.wake(),
+    fn wake(&self, to: MemberId, route: Route) {
+        match (route, self.members.get(&to)) {
+            (Route::Stream(stream), Some(link)) => link.send_queue(stream).wake(),
+            (Route::Pipeline, Some(link)) => link.pipeline.wake(),
             (_, None) => {
                 if let Some(remote) = self.remotes.get(&to) {
                     remote.pipeline.wake();

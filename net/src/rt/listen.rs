@@ -9,7 +9,7 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs as _};
 use socket2::{Domain, Protocol, SockRef, Socket, Type};
 use tracing::warn;
 
-use super::silence::probe_silent;
+use super::keepalive::enable_tcp_keepalive;
 use super::socket::canonical;
 
 /// Connections that may wait to be accepted. The kernel caps it at `somaxconn`.
@@ -81,7 +81,7 @@ fn bind(address: SocketAddr, reuse_port: bool) -> io::Result<TcpListener> {
     if address.is_ipv6() {
         socket.set_only_v6(!address.ip().is_unspecified())?;
     }
-    probe_silent(&SockRef::from(&socket))?;
+    enable_tcp_keepalive(&SockRef::from(&socket))?;
     socket.bind(&address.into())?;
     socket.listen(BACKLOG)?;
     socket.set_nonblocking(true)?;

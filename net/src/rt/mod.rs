@@ -10,23 +10,25 @@
 
 mod connection_limit;
 #[cfg(not(madsim))]
-mod listen;
+mod keepalive;
 #[cfg(not(madsim))]
-mod silence;
+mod listen;
 #[cfg(madsim)]
 pub mod simulated;
 mod socket;
 
 pub use self::connection_limit::{ConnectionLimit, ConnectionPermit};
 #[cfg(not(madsim))]
-pub use self::listen::{ListenOptions, listen};
+pub use self::keepalive::enable_tcp_keepalive;
 #[cfg(not(madsim))]
-pub use self::silence::probe_silent;
+pub use self::listen::{ListenOptions, listen};
 #[cfg(madsim)]
 pub use self::simulated::{Executor, JoinSet, TcpListener, TcpStream, Timer, timeout_at};
 #[cfg(not(madsim))]
 pub use self::socket::SocketFile;
 pub use self::socket::{Bound, Detached, Listener, Remote, Stream, attach, detach};
+#[cfg(not(madsim))]
+pub use crate::compat::rt::*;
 #[cfg(not(madsim))]
 pub use hyper_util::rt::{TokioExecutor as Executor, TokioTimer as Timer};
 #[cfg(not(madsim))]

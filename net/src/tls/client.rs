@@ -14,23 +14,23 @@ use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::rustls::sign::CertifiedKey;
 use tokio_rustls::rustls::{ClientConfig, SignatureScheme};
 
-use super::files::{self, Reloaded};
+use super::files::{self, Reloadable};
 use super::info::{TlsError, TlsInfo};
 use super::suites;
-use super::verify::{AnyServer, Rules, ServerVerifier};
+use super::verify::{AccessRules, InsecureServerVerifier, ServerVerifier};
 
 /// Opens TLS connections.
 #[derive(Clone, Debug)]
 pub struct ClientTls {
     /// Made anew when a file changes: the authorities are part of it.
-    config: Arc<Reloaded<Loaded>>,
+    config: Arc<Reloadable<LoadedConfig>>,
     protocols: Arc<[Vec<u8>]>,
     /// In place of the host that is dialled; empty for that host.
     server_name: String,
 }
 
 /// The rustls configuration and its verifier, which is `None` if servers are not verified.
-struct Loaded {
+struct LoadedConfig {
     config: ClientConfig,
     verifier: Option<ServerVerifier>,
 }
@@ -45,7 +45,7 @@ impl ClientTls {
         let server_name = info.server_name.clone();
         let info = info.clone();
         Ok(Self {
-            config: Arc::new(Reloaded::new(info.files(), move |_| config(&info))?),
+            config: Arc::new(Reloadable::new(info.files(), move |_| config(&info))?),
             protocols: Arc::default(),
             server_name,
         })
@@ -53,7 +53,7 @@ impl ClientTls {
 
     /// Negotiates one of these protocols (`h2`, `http/1.1`), the first being the dearest.
     #[must_use]
-    pub fn offering(mut self, protocols: &[&str]) -> Self {
+    pub fn with_alpn_protocols(mut self, protocols: &[&str]) -> Self {
         let protocols = protocols.iter();
         let protocols = protocols.map(|protocol| protocol.as_bytes().to_vec());
         self.protocols = protocols.collect();
@@ -94,9 +94,9 @@ impl ClientTls {
 }
 
 /// What the settings and the files make now.
-fn config(info: &TlsInfo) -> Result<Loaded, TlsError> {
+fn config(info: &TlsInfo) -> Result<LoadedConfig, TlsError> {
     let provider = suites::provider(info)?;
-    let own = if info.is_empty() {
+    let certificate = if info.is_empty() {
         None
     } else {
         info.check()?;
@@ -107,44 +107,46 @@ fn config(info: &TlsInfo) -> Result<Loaded, TlsError> {
         }
         let provider = Arc::clone(&provider);
         let read = move |pair: &[PathBuf]| files::read_pair(pair, &provider);
-        Some(Reloaded::new(pair.to_vec(), read)?)
+        Some(Reloadable::new(pair.to_vec(), read)?)
     };
     let verifier = if info.insecure_skip_verify || info.self_signed {
         None
     } else {
-        let authorities = if info.trusted_ca_file.is_empty() {
-            files::system_authorities()
+        let roots = if info.trusted_ca_file.is_empty() {
+            files::system_roots()
         } else {
-            files::read_authorities(info.trusted_ca_file.as_ref())?
+            files::read_ca_bundle(info.trusted_ca_file.as_ref())?
         };
         Some(ServerVerifier::new(
-            authorities,
-            Rules::new(info, None),
+            roots,
+            AccessRules::new(info, None),
             &provider,
         ))
     };
     let installed: Arc<dyn ServerCertVerifier> = match &verifier {
         Some(verifier) => Arc::new(verifier.clone()),
-        None => Arc::new(AnyServer::new(Arc::clone(&provider))),
+        None => Arc::new(InsecureServerVerifier::new(Arc::clone(&provider))),
     };
     let builder = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&suites::versions(info)?)
         .map_err(|error| TlsError::Settings(error.to_string()))?
         .dangerous()
         .with_custom_certificate_verifier(installed);
-    let mut config = match own {
-        Some(own) => builder.with_client_cert_resolver(Arc::new(Shown(own))),
+    let mut config = match certificate {
+        Some(certificate) => {
+            builder.with_client_cert_resolver(Arc::new(ReloadingCertResolver(certificate)))
+        }
         None => builder.with_no_client_auth(),
     };
     config.resumption = Resumption::disabled();
-    Ok(Loaded { config, verifier })
+    Ok(LoadedConfig { config, verifier })
 }
 
 /// The certificate that the files hold now.
 #[derive(Debug)]
-struct Shown(Reloaded<CertifiedKey>);
+struct ReloadingCertResolver(Reloadable<CertifiedKey>);
 
-impl ResolvesClientCert for Shown {
+impl ResolvesClientCert for ReloadingCertResolver {
     fn resolve(
         &self,
         _root_hint_subjects: &[&[u8]],

@@ -14,49 +14,49 @@ use x509_parser::prelude::{CertificateRevocationList, FromDer as _};
 
 use super::info::TlsError;
 use super::x509::Roots;
-use super::{pem, words};
+use super::{go_errors, pem};
 use crate::text;
 
 /// What one looks at to see that a file has changed. A file that is put in the place of another has another number.
-type Stamp = Option<(SystemTime, u64, u64)>;
+type FileStamp = Option<(SystemTime, u64, u64)>;
 
 /// Something made of files, which is made again when they change.
-pub(super) struct Reloaded<T> {
+pub(super) struct Reloadable<T> {
     files: Vec<PathBuf>,
     read: Reader<T>,
-    now: Mutex<Read<T>>,
+    state: Mutex<ReloadState<T>>,
 }
 
 type Reader<T> = Box<dyn Fn(&[PathBuf]) -> Result<T, TlsError> + Send + Sync>;
 
-impl<T> fmt::Debug for Reloaded<T> {
+impl<T> fmt::Debug for Reloadable<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Reloaded").field(&self.files).finish()
     }
 }
 
 #[derive(Debug)]
-struct Read<T> {
+struct ReloadState<T> {
     /// As the files were before they were read.
-    stamps: Vec<Stamp>,
-    good: Arc<T>,
+    stamps: Vec<FileStamp>,
+    value: Arc<T>,
     /// Why the files, as they are now, are of no use.
     error: Option<Arc<TlsError>>,
 }
 
-impl<T> Reloaded<T> {
+impl<T> Reloadable<T> {
     pub(super) fn new(
         files: Vec<PathBuf>,
         read: impl Fn(&[PathBuf]) -> Result<T, TlsError> + Send + Sync + 'static,
     ) -> Result<Self, TlsError> {
         let stamps = stamps(&files);
-        let good = Arc::new(read(&files)?);
+        let value = Arc::new(read(&files)?);
         Ok(Self {
             files,
             read: Box::new(read),
-            now: Mutex::new(Read {
+            state: Mutex::new(ReloadState {
                 stamps,
-                good,
+                value,
                 error: None,
             }),
         })
@@ -64,26 +64,26 @@ impl<T> Reloaded<T> {
 
     /// What the files hold; and, should they hold nothing good now, what they held before, with the reason.
     pub(super) fn current(&self) -> (Arc<T>, Option<Arc<TlsError>>) {
-        let mut now = self.now.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         let stamps = stamps(&self.files);
-        if stamps != now.stamps {
-            now.stamps = stamps;
+        if stamps != state.stamps {
+            state.stamps = stamps;
             match (self.read)(&self.files) {
-                Ok(good) => {
-                    now.good = Arc::new(good);
-                    now.error = None;
+                Ok(value) => {
+                    state.value = Arc::new(value);
+                    state.error = None;
                 }
                 Err(error) => {
                     tracing::warn!(error = %error, "cannot reload a changed TLS file");
-                    now.error = Some(Arc::new(error));
+                    state.error = Some(Arc::new(error));
                 }
             }
         }
-        (Arc::clone(&now.good), now.error.clone())
+        (Arc::clone(&state.value), state.error.clone())
     }
 }
 
-fn stamps(files: &[PathBuf]) -> Vec<Stamp> {
+fn stamps(files: &[PathBuf]) -> Vec<FileStamp> {
     let stamp = |file: &PathBuf| {
         let metadata = std::fs::metadata(file).ok()?;
         Some((metadata.modified().ok()?, metadata.len(), metadata.ino()))
@@ -101,34 +101,35 @@ pub(super) fn read_pair(
     };
     // As in Go, both must be there before either is looked at.
     let (chain, key) = (read(cert_file)?, read(key_file)?);
-    let chain = pem::chain(&chain).map_err(|words| wrong(cert_file, words))?;
-    let key = pem::private_key(&key).map_err(|words| wrong(key_file, words))?;
-    pem::check_certificate(&chain[0]).map_err(|words| wrong(cert_file, words))?;
-    pem::pair(chain, key, provider).map_err(|words| wrong(key_file, words))
+    let chain = pem::chain(&chain).map_err(|message| invalid_content(cert_file, message))?;
+    let key = pem::private_key(&key).map_err(|message| invalid_content(key_file, message))?;
+    pem::check_certificate(&chain[0]).map_err(|message| invalid_content(cert_file, message))?;
+    pem::pair(chain, key, provider).map_err(|message| invalid_content(key_file, message))
 }
 
 /// The authorities of a PEM file.
 ///
 /// A certificate that Go rejects is skipped with a warning. etcd rejects the whole file, but one
 /// old certificate in a large bundle should not stop a member.
-pub(super) fn read_authorities(path: &Path) -> Result<Roots, TlsError> {
-    let certificates = pem::authorities(&read(path)?).map_err(|words| wrong(path, words))?;
+pub(super) fn read_ca_bundle(path: &Path) -> Result<Roots, TlsError> {
+    let certificates =
+        pem::ca_bundle(&read(path)?).map_err(|message| invalid_content(path, message))?;
     let mut roots = Roots::default();
     let mut problem = "the file contains no certificate".to_owned();
     for certificate in certificates {
         if let Err(error) = roots.add(certificate) {
-            problem = format!("x509: {}", words::of_certificate(&error));
+            problem = format!("x509: {}", go_errors::describe_certificate_error(&error));
             tracing::warn!(path = %path.display(), error = problem, "ignoring an invalid CA certificate");
         }
     }
     if roots.is_empty() {
-        return Err(wrong(path, problem));
+        return Err(invalid_content(path, problem));
     }
     Ok(roots)
 }
 
 /// The authorities that the system trusts.
-pub(super) fn system_authorities() -> Roots {
+pub(super) fn system_roots() -> Roots {
     let mut roots = Roots::default();
     // A file that cannot be read makes nothing trusted.
     for certificate in rustls_native_certs::load_native_certs().certs {
@@ -139,12 +140,12 @@ pub(super) fn system_authorities() -> Roots {
 
 /// Serial numbers that are revoked, most significant byte first and without leading zeros.
 #[derive(Debug)]
-pub(super) struct Revoked {
+pub(super) struct RevocationList {
     /// Sorted.
     serials: Vec<Vec<u8>>,
 }
 
-impl Revoked {
+impl RevocationList {
     /// Reads a list in DER, as etcd does, or in PEM. Like etcd it looks at the numbers only, not at the signer.
     pub(super) fn read(files: &[PathBuf]) -> Result<Self, TlsError> {
         let [path] = files else {
@@ -154,10 +155,10 @@ impl Revoked {
         let from_pem = CertificateRevocationListDer::from_pem_slice(&text::for_pem(&bytes)).ok();
         let der = from_pem.as_deref().unwrap_or(&bytes);
         let (_, list) = CertificateRevocationList::from_der(der)
-            .map_err(|_| wrong(path, "x509: malformed crl"))?;
+            .map_err(|_| invalid_content(path, "x509: malformed crl"))?;
         let mut serials: Vec<_> = list
             .iter_revoked_certificates()
-            .map(|revoked| significant(revoked.raw_serial()).to_vec())
+            .map(|revoked| trim_leading_zeros(revoked.raw_serial()).to_vec())
             .collect();
         serials.sort();
         Ok(Self { serials })
@@ -165,12 +166,12 @@ impl Revoked {
 
     pub(super) fn contains(&self, serial: &[u8]) -> bool {
         self.serials
-            .binary_search_by(|known| known.as_slice().cmp(significant(serial)))
+            .binary_search_by(|known| known.as_slice().cmp(trim_leading_zeros(serial)))
             .is_ok()
     }
 }
 
-fn significant(serial: &[u8]) -> &[u8] {
+fn trim_leading_zeros(serial: &[u8]) -> &[u8] {
     let zeros = serial.iter().take_while(|byte| **byte == 0).count();
     &serial[zeros..]
 }
@@ -186,9 +187,9 @@ fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
     })
 }
 
-fn wrong(path: &Path, words: impl Into<String>) -> TlsError {
+fn invalid_content(path: &Path, message: impl Into<String>) -> TlsError {
     TlsError::Content {
         path: path.to_owned(),
-        words: words.into(),
+        words: message.into(),
     }
 }

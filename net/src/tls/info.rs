@@ -101,8 +101,8 @@ impl TlsInfo {
             &self.trusted_ca_file,
             &self.crl_file,
         ];
-        let named = files.into_iter().filter(|file| !file.is_empty());
-        named.map(PathBuf::from).collect()
+        let configured = files.into_iter().filter(|file| !file.is_empty());
+        configured.map(PathBuf::from).collect()
     }
 
     /// Whether there is no certificate at all.

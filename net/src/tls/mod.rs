@@ -16,6 +16,7 @@
 mod certificate;
 mod client;
 mod files;
+mod go_errors;
 mod info;
 mod names;
 mod pem;
@@ -26,7 +27,6 @@ mod suites;
 mod tests;
 mod validity;
 mod verify;
-mod words;
 mod x509;
 
 pub use tokio_rustls::client::TlsStream as ClientStream;
@@ -35,8 +35,8 @@ pub use tokio_rustls::server::TlsStream as ServerStream;
 
 pub use self::certificate::PeerCertificate;
 pub use self::client::ClientTls;
+pub(crate) use self::go_errors::is_not_tls;
+pub use self::go_errors::{is_alert, reason};
 pub use self::info::{TlsError, TlsInfo, TlsVersion};
 pub use self::server::{Accepted, HANDSHAKE_TIMEOUT, ServerTls};
 pub use self::validity::Validity;
-pub(crate) use self::words::is_not_tls;
-pub use self::words::{is_alert, reason};

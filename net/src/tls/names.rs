@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use super::certificate::PeerCertificate;
 use super::info::quoted;
-use crate::srv::Directory;
+use crate::srv::SrvResolver;
 
 /// Whether a name of a certificate, which may begin with `*.`, is this host. The star stands for one label.
 ///
@@ -54,7 +54,9 @@ pub(super) async fn check_address(
             listed.join(", ")
         ));
     }
-    if has_name(address, dns_names).await || has_address(dns_names, address).await {
+    if matches_reverse_lookup(address, dns_names).await
+        || matches_forward_lookup(dns_names, address).await
+    {
         return Ok(());
     }
     Err(format!(
@@ -65,7 +67,7 @@ pub(super) async fn check_address(
 }
 
 /// Whether a reverse lookup of the address yields one of `dns_names`.
-async fn has_name(address: IpAddr, dns_names: &[String]) -> bool {
+async fn matches_reverse_lookup(address: IpAddr, dns_names: &[String]) -> bool {
     let looked_up = tokio::task::spawn_blocking(move || dns_lookup::lookup_addr(&address)).await;
     let Ok(Ok(first)) = looked_up else {
         return false;
@@ -78,7 +80,7 @@ async fn has_name(address: IpAddr, dns_names: &[String]) -> bool {
     let hosts = std::fs::read_to_string("/etc/hosts").unwrap_or_default();
     let mut names = names_in_hosts_file(&hosts, address);
     if names.is_empty() {
-        names = Directory::system().names_of(address).await;
+        names = SrvResolver::system().reverse_lookup(address).await;
     }
     names.iter().any(|name| is_listed(name, dns_names))
 }
@@ -105,7 +107,7 @@ fn names_in_hosts_file(text: &str, address: IpAddr) -> Vec<String> {
 }
 
 /// Asks for the names' addresses.
-async fn has_address(dns_names: &[String], address: IpAddr) -> bool {
+async fn matches_forward_lookup(dns_names: &[String], address: IpAddr) -> bool {
     for name in dns_names.iter().filter(|name| !name.starts_with("*.")) {
         if let Ok(mut found) = tokio::net::lookup_host((name.as_str(), 0)).await
             && found.any(|found| found.ip().to_canonical() == address)

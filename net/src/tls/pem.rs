@@ -68,13 +68,13 @@ pub(super) fn pair(
     let pair = CertifiedKey::new(chain, key.map_err(|_| UNREADABLE)?);
     let (_, certificate) = X509Certificate::from_der(&pair.cert[0]).map_err(|_| MALFORMED)?;
     let expected = certificate.public_key();
-    let own = pair.key.public_key();
-    let own = own.ok_or(UNREADABLE)?;
-    let (_, own) = SubjectPublicKeyInfo::from_der(&own).map_err(|_| UNREADABLE)?;
-    if own.algorithm.algorithm != expected.algorithm.algorithm {
+    let actual = pair.key.public_key();
+    let actual = actual.ok_or(UNREADABLE)?;
+    let (_, actual) = SubjectPublicKeyInfo::from_der(&actual).map_err(|_| UNREADABLE)?;
+    if actual.algorithm.algorithm != expected.algorithm.algorithm {
         return Err("tls: private key type does not match public key type".to_owned());
     }
-    if own.raw != expected.raw {
+    if actual.raw != expected.raw {
         return Err("tls: private key does not match public key".to_owned());
     }
     Ok(pair)
@@ -83,7 +83,7 @@ pub(super) fn pair(
 const MALFORMED: &str = "x509: malformed certificate";
 
 /// The certificates of authorities. Whatever stands in such a file must be one.
-pub(super) fn authorities(text: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
+pub(super) fn ca_bundle(text: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
     let certificates: Vec<_> = blocks(text).into_iter().map(certificate).collect();
     certificates
         .iter()
@@ -137,14 +137,14 @@ fn certificate(block: Block) -> CertificateDer<'static> {
 
 /// Whether it can be a certificate at all.
 pub(super) fn check_certificate(der: &[u8]) -> Result<(), String> {
-    let words = match X509Certificate::from_der(der) {
+    let message = match X509Certificate::from_der(der) {
         Ok(([], _)) => return Ok(()),
         Ok(_) => "x509: trailing data",
         // Something else, a key for instance.
         Err(_) if Sequence::from_der(der).is_ok() => "x509: malformed tbs certificate",
         Err(_) => MALFORMED,
     };
-    Err(words.to_owned())
+    Err(message.to_owned())
 }
 
 /// As Go prints a list.
@@ -173,7 +173,7 @@ WPDMnTtbM+la6f9fC6CuVsAZRnZb+1ST78RAMFgEVwaPifdMvuDRLQvMMGmNtZ4=
 ";
 
     /// By `openssl ec -aes128`.
-    const ENCRYPTED_OF_OLD: &str = "\
+    const ENCRYPTED_LEGACY: &str = "\
 -----BEGIN EC PRIVATE KEY-----
 Proc-Type: 4,ENCRYPTED
 DEK-Info: AES-128-CBC,E4D9EBE6312F264B04329FBF83EF89F3
@@ -190,37 +190,37 @@ GyoooOsG7ug5ET9dX+MGaxE8PoODzXYQDE8+5kzojBk=
     }
 
     /// What is said of these two files; nothing if they are good.
-    fn words(certificate: &str, key: &str) -> String {
+    fn load_error(certificate: &str, key: &str) -> String {
         let provider = suites::provider(&TlsInfo::default()).expect("there is one");
         let pair = chain(certificate.as_bytes()).and_then(|chain| {
             let key = private_key(key.as_bytes())?;
             check_certificate(&chain[0])?;
             pair(chain, key, &provider)
         });
-        pair.map_or_else(|words| words, |_| String::new())
+        pair.map_or_else(|message| message, |_| String::new())
     }
 
     /// With a byte-order mark, in UTF-16 as PowerShell writes it, with other line ends, and indented as out of a YAML file.
     #[test]
-    fn files_may_be_saved_by_any_editor() {
+    fn pem_accepts_any_encoding_and_line_ending() {
         let key = KeyPair::generate().expect("a key");
-        let made = CertificateParams::default().self_signed(&key);
-        let certificate = made.expect("a certificate").pem();
+        let signed = CertificateParams::default().self_signed(&key);
+        let certificate = signed.expect("a certificate").pem();
         let expected = chain(certificate.as_bytes()).expect("it is good");
-        let marked = format!("\u{feff}{}", certificate.replace('\n', "\r\n"));
-        let wide = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let with_bom = format!("\u{feff}{}", certificate.replace('\n', "\r\n"));
+        let utf16 = with_bom.encode_utf16().flat_map(u16::to_le_bytes).collect();
         let indented = certificate.replace('\n', "\n    ").into_bytes();
-        let returns = certificate.replace('\n', "\r").into_bytes();
-        for bytes in [marked.into_bytes(), wide, indented, returns] {
+        let cr_only = certificate.replace('\n', "\r").into_bytes();
+        for bytes in [with_bom.into_bytes(), utf16, indented, cr_only] {
             assert_eq!(chain(&bytes).as_ref(), Ok(&expected));
         }
     }
 
     #[test]
-    fn files_of_no_use_are_refused_in_gos_words() {
+    fn invalid_files_fail_with_go_error_messages() {
         let key = KeyPair::generate().expect("a key");
-        let made = CertificateParams::default().self_signed(&key);
-        let certificate = made.expect("a certificate").pem();
+        let signed = CertificateParams::default().self_signed(&key);
+        let certificate = signed.expect("a certificate").pem();
         let parameters = block("EC PARAMETERS", b"\x06\x08\x2a\x86\x48\xce\x3d\x03\x01\x07");
         let other = |algorithm| KeyPair::generate_for(algorithm).expect("a key");
         let (ed25519, other) = (other(&PKCS_ED25519), other(&PKCS_ECDSA_P256_SHA256));
@@ -228,7 +228,7 @@ GyoooOsG7ug5ET9dX+MGaxE8PoODzXYQDE8+5kzojBk=
         let (der, key) = (key.serialize_der(), key.serialize_pem());
         let chain = format!("{certificate}{certificate}");
         let long = [&blocks(certificate.as_bytes())[0].contents, &b"more"[..]].concat();
-        let (cut, long) = (&long[..100], &long);
+        let (truncated, long) = (&long[..100], &long);
         for (certificate, key, expected) in [
             (&*chain, &*format!("{parameters}{key}"), ""),
             (
@@ -262,7 +262,7 @@ GyoooOsG7ug5ET9dX+MGaxE8PoODzXYQDE8+5kzojBk=
                 "x509: malformed tbs certificate",
             ),
             (
-                &block("CERTIFICATE", cut),
+                &block("CERTIFICATE", truncated),
                 &key,
                 "x509: malformed certificate",
             ),
@@ -289,13 +289,13 @@ GyoooOsG7ug5ET9dX+MGaxE8PoODzXYQDE8+5kzojBk=
             ),
             (&certificate, ENCRYPTED, "tls: failed to parse private key"),
             (
-                &block("CERTIFICATE", cut),
+                &block("CERTIFICATE", truncated),
                 ENCRYPTED,
                 "x509: malformed certificate",
             ),
             (
                 &certificate,
-                ENCRYPTED_OF_OLD,
+                ENCRYPTED_LEGACY,
                 "tls: failed to parse private key",
             ),
             (
@@ -309,12 +309,16 @@ GyoooOsG7ug5ET9dX+MGaxE8PoODzXYQDE8+5kzojBk=
                 "tls: private key does not match public key",
             ),
         ] {
-            assert_eq!(words(certificate, key), expected, "{certificate}\n{key}");
+            assert_eq!(
+                load_error(certificate, key),
+                expected,
+                "{certificate}\n{key}"
+            );
         }
     }
 
     #[test]
-    fn blocks_are_found_whatever_stands_around_them() {
+    fn parser_skips_surrounding_text_and_malformed_blocks() {
         let text = "\
 A note\r
 # -----BEGIN CERTIFICATE-----

@@ -31,7 +31,8 @@ pub fn certificate(directory: &Path, hosts: &[String], years: u64) -> Result<Tls
             "selfSignedCertValidity is invalid,it should be greater than 0".to_owned(),
         ));
     }
-    let directory = std::path::absolute(directory).map_err(|error| cannot(directory, &error))?;
+    let directory =
+        std::path::absolute(directory).map_err(|error| file_error(directory, &error))?;
     let files = [directory.join("cert.pem"), directory.join("key.pem")];
     let provider = suites::provider(&TlsInfo::default())?;
     if files.iter().all(|file| file.exists()) {
@@ -67,7 +68,7 @@ fn write_pair(
     hosts: &[String],
     years: u64,
 ) -> Result<(), TlsError> {
-    let refused = |error: rcgen::Error| TlsError::Settings(error.to_string());
+    let to_tls_error = |error: rcgen::Error| TlsError::Settings(error.to_string());
     let mut parameters = CertificateParams::default();
     parameters.distinguished_name = DistinguishedName::new();
     parameters
@@ -95,12 +96,12 @@ fn write_pair(
             .subject_alt_names
             .push(match host.parse::<IpAddr>() {
                 Ok(address) => SanType::IpAddress(address),
-                Err(_) => SanType::DnsName(host.as_str().try_into().map_err(refused)?),
+                Err(_) => SanType::DnsName(host.as_str().try_into().map_err(to_tls_error)?),
             });
     }
     warn!(years, "automatically generate certificates");
-    let key = KeyPair::generate().map_err(refused)?;
-    let certificate = parameters.self_signed(&key).map_err(refused)?;
+    let key = KeyPair::generate().map_err(to_tls_error)?;
+    let certificate = parameters.self_signed(&key).map_err(to_tls_error)?;
     write(cert_file, &certificate.pem(), 0o644)?;
     info!(path = %cert_file.display(), "created cert file");
     write(key_file, &key.serialize_pem(), 0o600)?;
@@ -111,8 +112,8 @@ fn write_pair(
 fn make_directory(directory: &Path) -> Result<(), TlsError> {
     use std::os::unix::fs::DirBuilderExt as _;
     let mut builder = std::fs::DirBuilder::new();
-    let made = builder.recursive(true).mode(0o700).create(directory);
-    made.map_err(|error| cannot(directory, &error))
+    let result = builder.recursive(true).mode(0o700).create(directory);
+    result.map_err(|error| file_error(directory, &error))
 }
 
 /// Writes a file that only its owner may write; it must be closed to others before the key is in it.
@@ -129,10 +130,10 @@ fn write(path: &Path, text: &str, mode: u32) -> Result<(), TlsError> {
             file.write_all(text.as_bytes())?;
             file.sync_all()
         })
-        .map_err(|error| cannot(path, &error))
+        .map_err(|error| file_error(path, &error))
 }
 
-fn cannot(path: &Path, error: &std::io::Error) -> TlsError {
+fn file_error(path: &Path, error: &std::io::Error) -> TlsError {
     TlsError::File {
         path: path.to_owned(),
         words: error.to_string(),

@@ -14,29 +14,29 @@ use tokio_rustls::rustls::sign::CertifiedKey;
 use tokio_rustls::server::TlsStream;
 
 use super::certificate::PeerCertificate;
-use super::files::{self, Reloaded, Revoked};
+use super::files::{self, Reloadable, RevocationList};
 use super::info::{TlsError, TlsInfo};
-use super::verify::{ClientVerifier, Rules};
+use super::verify::{AccessRules, ClientVerifier};
 use super::{names, suites};
 
 /// A client must have finished its handshake within this time.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a client that is refused may take to read why.
-const PARTING_TIMEOUT: Duration = Duration::from_secs(1);
+const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How much it may still send meanwhile.
-const UNREAD_BYTES_MAX: usize = 64 * 1024;
+const LINGER_BYTES_MAX: usize = 64 * 1024;
 
 /// Accepts TLS connections.
 #[derive(Clone, Debug)]
 pub struct ServerTls {
     /// Made anew when a file changes: the authorities are part of it.
-    config: Arc<Reloaded<ServerConfig>>,
+    config: Arc<Reloadable<ServerConfig>>,
     /// What is negotiated in place of both protocols of HTTP.
     protocols: Option<Arc<[Vec<u8>]>>,
     /// Whether a client's certificate must be for the address that the client has.
-    compares_addresses: bool,
+    checks_client_address: bool,
 }
 
 /// A connection after its handshake.
@@ -57,15 +57,15 @@ impl ServerTls {
         info.check()?;
         let info = info.clone();
         Ok(Self {
-            config: Arc::new(Reloaded::new(info.files(), move |_| config(&info))?),
+            config: Arc::new(Reloadable::new(info.files(), move |_| config(&info))?),
             protocols: None,
-            compares_addresses: false,
+            checks_client_address: false,
         })
     }
 
     /// Negotiates one of these protocols in place of both of HTTP's, the first being the dearest.
     #[must_use]
-    pub fn offering(mut self, protocols: &[&str]) -> Self {
+    pub fn with_alpn_protocols(mut self, protocols: &[&str]) -> Self {
         let protocols = protocols.iter();
         let protocols = protocols.map(|protocol| protocol.as_bytes().to_vec());
         self.protocols = Some(protocols.collect());
@@ -75,8 +75,8 @@ impl ServerTls {
     /// Demands that a client's certificate, if it has names, is for the address that the client has; `info` may
     /// say that this is not to be done. etcd does so where peers connect and where metrics are read.
     #[must_use]
-    pub fn comparing_addresses(mut self, info: &TlsInfo) -> Self {
-        self.compares_addresses = !info.skip_client_san_verify;
+    pub fn with_client_address_check(mut self, info: &TlsInfo) -> Self {
+        self.checks_client_address = !info.skip_client_san_verify;
         self
     }
 
@@ -100,12 +100,12 @@ impl ServerTls {
     where
         IO: AsyncRead + AsyncWrite + Unpin,
     {
-        tokio::time::timeout(HANDSHAKE_TIMEOUT, self.shake_hands(io, remote))
+        tokio::time::timeout(HANDSHAKE_TIMEOUT, self.handshake(io, remote))
             .await
             .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
     }
 
-    async fn shake_hands<IO>(&self, io: IO, remote: Option<IpAddr>) -> io::Result<Accepted<IO>>
+    async fn handshake<IO>(&self, io: IO, remote: Option<IpAddr>) -> io::Result<Accepted<IO>>
     where
         IO: AsyncRead + AsyncWrite + Unpin,
     {
@@ -113,12 +113,12 @@ impl ServerTls {
         let stream = match acceptor.accept(io).into_fallible().await {
             Ok(stream) => stream,
             Err((error, io)) => {
-                part(io).await;
+                lingering_close(io).await;
                 return Err(error);
             }
         };
-        let shown = stream.get_ref().1.peer_certificates();
-        let certificate = match shown.and_then(<[_]>::first) {
+        let presented = stream.get_ref().1.peer_certificates();
+        let certificate = match presented.and_then(<[_]>::first) {
             Some(der) => Some(
                 PeerCertificate::parse(der)
                     .ok_or_else(|| io::Error::other("x509: malformed certificate"))?,
@@ -126,7 +126,7 @@ impl ServerTls {
             None => None,
         };
         if let Some(certificate) = &certificate
-            && self.compares_addresses
+            && self.checks_client_address
             && let Some(remote) = remote
         {
             let checked = names::check_address(certificate, remote).await;
@@ -143,8 +143,10 @@ impl ServerTls {
 fn config(info: &TlsInfo) -> Result<ServerConfig, TlsError> {
     let provider = suites::provider(info)?;
     let pair = [&info.cert_file, &info.key_file].map(PathBuf::from);
-    let of_pair = Arc::clone(&provider);
-    let pair = Reloaded::new(pair.to_vec(), move |pair| files::read_pair(pair, &of_pair))?;
+    let pair_provider = Arc::clone(&provider);
+    let pair = Reloadable::new(pair.to_vec(), move |pair| {
+        files::read_pair(pair, &pair_provider)
+    })?;
     if !info.client_cert_file.is_empty() {
         let client = [&info.client_cert_file, &info.client_key_file].map(PathBuf::from);
         files::read_pair(&client, &provider)?;
@@ -152,24 +154,24 @@ fn config(info: &TlsInfo) -> Result<ServerConfig, TlsError> {
     let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
         .with_protocol_versions(&suites::versions(info)?)
         .map_err(|error| TlsError::Settings(error.to_string()))?;
-    let demands_certificate = info.client_cert_auth || !info.trusted_ca_file.is_empty();
-    let builder = if demands_certificate {
-        let authorities = if info.trusted_ca_file.is_empty() {
-            files::system_authorities()
+    let requires_certificate = info.client_cert_auth || !info.trusted_ca_file.is_empty();
+    let builder = if requires_certificate {
+        let roots = if info.trusted_ca_file.is_empty() {
+            files::system_roots()
         } else {
-            files::read_authorities(info.trusted_ca_file.as_ref())?
+            files::read_ca_bundle(info.trusted_ca_file.as_ref())?
         };
         let revoked = (!info.crl_file.is_empty()).then(|| {
             let file = vec![PathBuf::from(&info.crl_file)];
-            Reloaded::new(file, Revoked::read)
+            Reloadable::new(file, RevocationList::read)
         });
-        let rules = Rules::new(info, revoked.transpose()?);
-        let verifier = ClientVerifier::new(authorities, rules, &provider)?;
+        let rules = AccessRules::new(info, revoked.transpose()?);
+        let verifier = ClientVerifier::new(roots, rules, &provider)?;
         builder.with_client_cert_verifier(Arc::new(verifier))
     } else {
         builder.with_no_client_auth()
     };
-    let mut config = builder.with_cert_resolver(Arc::new(Shown(pair)));
+    let mut config = builder.with_cert_resolver(Arc::new(ReloadingCertResolver(pair)));
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     // A resumed session would pass by the lists that are read again, and connections live long here.
     config.session_storage = Arc::new(NoServerSessionStorage {});
@@ -178,14 +180,14 @@ fn config(info: &TlsInfo) -> Result<ServerConfig, TlsError> {
 }
 
 /// Lets a client that is refused read why: a socket that is closed with bytes unread takes back what it has sent.
-async fn part<IO>(mut io: IO)
+async fn lingering_close<IO>(mut io: IO)
 where
     IO: AsyncRead + AsyncWrite + Unpin,
 {
-    let parting = async {
+    let drain = async {
         io.shutdown().await?;
         let mut unread = [0; 1024];
-        let mut left = UNREAD_BYTES_MAX;
+        let mut left = LINGER_BYTES_MAX;
         while left > 0 {
             match io.read(&mut unread).await? {
                 0 => break,
@@ -195,14 +197,14 @@ where
         Ok::<_, io::Error>(())
     };
     // A client that is gone, or does not go, has had its chance.
-    let _ = tokio::time::timeout(PARTING_TIMEOUT, parting).await;
+    let _ = tokio::time::timeout(LINGER_TIMEOUT, drain).await;
 }
 
 /// The certificate that the files hold now.
 #[derive(Debug)]
-struct Shown(Reloaded<CertifiedKey>);
+struct ReloadingCertResolver(Reloadable<CertifiedKey>);
 
-impl ResolvesServerCert for Shown {
+impl ResolvesServerCert for ReloadingCertResolver {
     fn resolve(&self, _client: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         Some(self.0.current().0)
     }

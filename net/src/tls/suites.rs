@@ -10,7 +10,7 @@ use tracing::warn;
 use super::info::{TlsError, TlsInfo, TlsVersion};
 
 /// What is offered here, by Go's names, the dearest first, as in Go; the last two are what Go called two of them before.
-const OFFERED: [(&str, CipherSuite); 11] = [
+const SUPPORTED: [(&str, CipherSuite); 11] = [
     (
         "TLS_AES_128_GCM_SHA256",
         CipherSuite::TLS13_AES_128_GCM_SHA256,
@@ -58,7 +58,7 @@ const OFFERED: [(&str, CipherSuite); 11] = [
 ];
 
 /// Suites that Go knows and rustls leaves out on purpose: no forward secrecy, or no authenticated encryption.
-const LEFT_OUT: [&str; 16] = [
+const UNSUPPORTED: [&str; 16] = [
     "TLS_RSA_WITH_RC4_128_SHA",
     "TLS_RSA_WITH_3DES_EDE_CBC_SHA",
     "TLS_RSA_WITH_AES_128_CBC_SHA",
@@ -92,16 +92,16 @@ pub(super) fn provider(info: &TlsInfo) -> Result<Arc<CryptoProvider>, TlsError> 
     provider.kx_groups = KEY_EXCHANGES.to_vec();
     provider.cipher_suites.sort_by_key(|suite| {
         let name = suite.suite();
-        OFFERED.iter().position(|(_, offered)| *offered == name)
+        SUPPORTED.iter().position(|(_, offered)| *offered == name)
     });
     if info.cipher_suites.is_empty() {
         return Ok(Arc::new(provider));
     }
-    let mut named = Vec::new();
+    let mut enabled = Vec::new();
     for name in &info.cipher_suites {
-        match OFFERED.iter().find(|(offered, _)| offered == name) {
-            Some((_, suite)) => named.push(*suite),
-            None if LEFT_OUT.contains(&name.as_str()) => {
+        match SUPPORTED.iter().find(|(offered, _)| offered == name) {
+            Some((_, suite)) => enabled.push(*suite),
+            None if UNSUPPORTED.contains(&name.as_str()) => {
                 warn!(cipher_suite = %name, "ignoring unsupported TLS cipher suite");
             }
             None => {
@@ -111,7 +111,7 @@ pub(super) fn provider(info: &TlsInfo) -> Result<Arc<CryptoProvider>, TlsError> 
             }
         }
     }
-    if named.is_empty() {
+    if enabled.is_empty() {
         return Err(TlsError::Settings(format!(
             "none of the TLS cipher suites {} is supported",
             super::info::quoted(&info.cipher_suites)
@@ -119,7 +119,7 @@ pub(super) fn provider(info: &TlsInfo) -> Result<Arc<CryptoProvider>, TlsError> 
     }
     provider
         .cipher_suites
-        .retain(|suite| suite.tls13().is_some() || named.contains(&suite.suite()));
+        .retain(|suite| suite.tls13().is_some() || enabled.contains(&suite.suite()));
     Ok(Arc::new(provider))
 }
 

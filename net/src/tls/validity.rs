@@ -47,12 +47,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_renewal_is_due_by_the_length_of_a_life() {
+    fn renewal_time_scales_with_certificate_lifetime() {
         const DAY: i64 = 24 * 3600;
-        for (life, due) in [(365, 335), (80, 60), (4, 3)] {
+        for (lifetime, due) in [(365, 335), (80, 60), (4, 3)] {
             let validity = Validity {
                 begins: 0,
-                ends: life * DAY,
+                ends: lifetime * DAY,
             };
             assert!(!validity.is_renewal_due(due * DAY - 1));
             assert!(validity.is_renewal_due(due * DAY));

@@ -16,20 +16,20 @@ use tokio_rustls::rustls::{
 };
 
 use super::certificate::PeerCertificate;
-use super::files::{Reloaded, Revoked};
+use super::files::{Reloadable, RevocationList};
 use super::info::{TlsError, TlsInfo};
 use super::x509::{Roots, Usage, invalid, signature};
 
 /// What a certificate must be besides valid.
 #[derive(Debug)]
-pub(super) struct Rules {
+pub(super) struct AccessRules {
     allowed_cns: Vec<String>,
     allowed_hostnames: Vec<String>,
-    revoked: Option<Reloaded<Revoked>>,
+    revoked: Option<Reloadable<RevocationList>>,
 }
 
-impl Rules {
-    pub(super) fn new(info: &TlsInfo, revoked: Option<Reloaded<Revoked>>) -> Self {
+impl AccessRules {
+    pub(super) fn new(info: &TlsInfo, revoked: Option<Reloadable<RevocationList>>) -> Self {
         Self {
             allowed_cns: info.allowed_cns.clone(),
             allowed_hostnames: info.allowed_hostnames.clone(),
@@ -80,14 +80,14 @@ impl Rules {
 pub(super) struct ClientVerifier {
     roots: Roots,
     subjects: Vec<DistinguishedName>,
-    rules: Rules,
+    rules: AccessRules,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
 impl ClientVerifier {
     pub(super) fn new(
         roots: Roots,
-        rules: Rules,
+        rules: AccessRules,
         provider: &CryptoProvider,
     ) -> Result<Self, TlsError> {
         if roots.is_empty() {
@@ -154,14 +154,14 @@ impl ClientCertVerifier for ClientVerifier {
 #[derive(Clone, Debug)]
 pub(super) struct ServerVerifier {
     roots: Arc<Roots>,
-    rules: Arc<Rules>,
+    rules: Arc<AccessRules>,
     algorithms: WebPkiSupportedAlgorithms,
     /// Replaces the server name that rustls passes in.
     host: Option<String>,
 }
 
 impl ServerVerifier {
-    pub(super) fn new(roots: Roots, rules: Rules, provider: &CryptoProvider) -> Self {
+    pub(super) fn new(roots: Roots, rules: AccessRules, provider: &CryptoProvider) -> Self {
         Self {
             roots: Arc::new(roots),
             rules: Arc::new(rules),
@@ -245,17 +245,17 @@ fn check_host(certificate: &CertificateDer<'_>, host: &str) -> Result<(), Certif
 
 /// Takes any certificate: a man in the middle can show one of his own. So signatures are not checked either.
 #[derive(Debug)]
-pub(super) struct AnyServer {
+pub(super) struct InsecureServerVerifier {
     provider: Arc<CryptoProvider>,
 }
 
-impl AnyServer {
+impl InsecureServerVerifier {
     pub(super) fn new(provider: Arc<CryptoProvider>) -> Self {
         Self { provider }
     }
 }
 
-impl ServerCertVerifier for AnyServer {
+impl ServerCertVerifier for InsecureServerVerifier {
     fn verify_server_cert(
         &self,
         _end_entity: &CertificateDer<'_>,

@@ -26,22 +26,22 @@ impl LocalNode for FixedNode {
     async fn receive_snapshot<B>(
         &self,
         message: Message,
-        mut image: IncomingSnapshot<B>,
+        mut snapshot: IncomingSnapshot<B>,
     ) -> Result<u64, String>
     where
         B: Body<Data = Bytes> + Send + Unpin,
         B::Error: std::fmt::Display,
     {
-        let mut whole = Vec::new();
-        while let Some(part) = image.next().await? {
-            whole.extend_from_slice(&part);
+        let mut contents = Vec::new();
+        while let Some(part) = snapshot.next().await? {
+            contents.extend_from_slice(&part);
         }
-        let bytes = whole.len() as u64;
+        let bytes = contents.len() as u64;
         let index = message.snapshot.expect("a snapshot").metadata.index;
         self.snapshots
             .lock()
             .expect("no panic")
-            .push((index, whole));
+            .push((index, contents));
         Ok(bytes)
     }
 

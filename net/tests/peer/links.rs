@@ -5,7 +5,7 @@ use quorate_core::MemberId;
 use quorate_core::boundary::Peer;
 use quorate_net::peer::PeerEvent;
 use quorate_net::peer::limits::{
-    IO_TIMEOUT, LANE_MESSAGES_MAX, PIPELINE_MESSAGES_MAX, STREAM_HEARTBEAT,
+    IO_TIMEOUT, PIPELINE_MESSAGES_MAX, SEND_QUEUE_MESSAGES_MAX, STREAM_HEARTBEAT,
 };
 use quorate_proto::raftpb::{ConfState, Message, MessageType, Snapshot};
 use tokio::net::TcpListener;
@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 use super::member::{Member, append, heartbeat, pair};
 
 #[tokio::test]
-async fn each_lane_keeps_its_order_in_both_directions() {
+async fn each_stream_preserves_order_in_both_directions() {
     let (mut one, mut two) = pair().await;
     one.wait_for_streams(two.id).await;
     two.wait_for_streams(one.id).await;
@@ -49,7 +49,7 @@ async fn each_lane_keeps_its_order_in_both_directions() {
 }
 
 #[tokio::test]
-async fn a_message_of_megabytes_arrives_whole() {
+async fn large_message_arrives_intact() {
     let (one, mut two) = pair().await;
     one.wait_for_streams(two.id).await;
     let content: Vec<u8> = (0..5_000_000_u32)
@@ -63,7 +63,7 @@ async fn a_message_of_megabytes_arrives_whole() {
 }
 
 #[tokio::test]
-async fn a_message_goes_by_post_before_any_stream_is_open() {
+async fn message_is_posted_while_no_stream_is_open() {
     let one = Member::start(1).await;
     let mut two = Member::start(2).await;
     // Two does not know one, so that it opens no stream and refuses one's.
@@ -74,7 +74,7 @@ async fn a_message_goes_by_post_before_any_stream_is_open() {
 }
 
 #[tokio::test]
-async fn a_sender_that_is_not_known_yet_gets_its_answer() {
+async fn unknown_sender_receives_replies() {
     let mut one = Member::start(1).await;
     let mut two = Member::start(2).await;
     one.transport.update_peers(vec![two.peer()]);
@@ -104,7 +104,7 @@ async fn a_peer_that_is_down_is_reported() {
 }
 
 #[tokio::test]
-async fn what_exceeds_the_queue_is_dropped_and_reported_once() {
+async fn pipeline_overflow_is_dropped_and_reported() {
     let mut one = Member::start(1).await;
     let silent = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let peer_urls = vec![format!("http://{}", silent.local_addr().expect("bound"))];
@@ -124,18 +124,21 @@ async fn what_exceeds_the_queue_is_dropped_and_reported_once() {
 }
 
 #[tokio::test]
-async fn a_lane_holds_thousands_of_messages() {
+async fn send_queue_drops_only_messages_above_its_limit() {
     let (one, mut two) = pair().await;
     one.wait_for_streams(two.id).await;
-    one.send(two.id, (0..LANE_MESSAGES_MAX as u64 + 5).map(heartbeat));
-    for commit in 0..LANE_MESSAGES_MAX as u64 {
+    one.send(
+        two.id,
+        (0..SEND_QUEUE_MESSAGES_MAX as u64 + 5).map(heartbeat),
+    );
+    for commit in 0..SEND_QUEUE_MESSAGES_MAX as u64 {
         assert_eq!(two.message().await.commit, commit);
     }
     assert_eq!(one.transport.statuses()[0].sent_failures, 5);
 }
 
 #[tokio::test]
-async fn streams_come_back_after_a_restart() {
+async fn streams_reconnect_after_restart() {
     let (mut one, two) = pair().await;
     one.wait_for_streams(two.id).await;
     let (id, address) = (two.id, two.address);
@@ -161,16 +164,16 @@ async fn streams_come_back_after_a_restart() {
 }
 
 #[tokio::test]
-async fn idle_streams_outlive_the_readers_deadline() {
+async fn heartbeats_keep_idle_streams_open() {
     let (one, two) = pair().await;
     one.wait_for_streams(two.id).await;
     two.wait_for_streams(one.id).await;
     // Beats of one byte on msgapp and ten on message; four of each take longer than the deadline.
-    let beats = 4 * (1 + 10);
+    let heartbeat_bytes = 4 * (1 + 10);
     assert!(STREAM_HEARTBEAT * 4 > IO_TIMEOUT);
     for (member, peer) in [(&one, two.id), (&two, one.id)] {
         member
-            .wait(peer, |status| status.received_bytes >= beats)
+            .wait(peer, |status| status.received_bytes >= heartbeat_bytes)
             .await;
         let status = member.transport.statuses()[0];
         assert_eq!((status.received_failures, status.disconnects), (0, 0));
@@ -178,7 +181,7 @@ async fn idle_streams_outlive_the_readers_deadline() {
 }
 
 #[tokio::test]
-async fn a_peer_that_moves_is_followed_and_one_that_leaves_is_cut_off() {
+async fn links_follow_url_changes_and_close_on_removal() {
     let (one, two) = pair().await;
     one.wait_for_streams(two.id).await;
     two.stop().await;
@@ -199,7 +202,7 @@ async fn a_peer_that_moves_is_followed_and_one_that_leaves_is_cut_off() {
 }
 
 #[tokio::test]
-async fn a_removed_member_learns_it() {
+async fn removed_member_is_notified() {
     let mut removed = Member::start(super::fixed_node::REMOVED.0).await;
     let two = Member::start(2).await;
     two.transport.update_peers(vec![removed.peer()]);
@@ -208,7 +211,7 @@ async fn a_removed_member_learns_it() {
 }
 
 #[tokio::test]
-async fn links_to_self_and_messages_for_others_do_nothing() {
+async fn self_links_and_misaddressed_messages_are_ignored() {
     let (one, mut two) = pair().await;
     one.wait_for_streams(two.id).await;
     one.transport.update_peers(vec![one.peer(), two.peer()]);
@@ -231,7 +234,7 @@ async fn links_to_self_and_messages_for_others_do_nothing() {
 }
 
 #[tokio::test]
-async fn probes_and_versions_show_who_is_there() {
+async fn probes_and_versions_reflect_peer_availability() {
     let (one, two) = pair().await;
     one.wait(two.id, |status| {
         status.healthy && status.round_trip.is_some()
@@ -268,34 +271,34 @@ fn snapshot(from: &Member, to: MemberId, index: u64) -> Message {
     }
 }
 
-async fn send_snapshot(from: &Member, to: MemberId, message: Message, image: Bytes) -> bool {
+async fn send_snapshot(from: &Member, to: MemberId, message: Message, contents: Bytes) -> bool {
     let (done, sent) = oneshot::channel();
     let done = move |is_done| done.send(is_done).expect("somebody waits");
-    from.transport.send_snapshot(to, message, image, done);
+    from.transport.send_snapshot(to, message, contents, done);
     sent.await.expect("it ends")
 }
 
 #[tokio::test]
-async fn a_snapshot_of_megabytes_arrives_whole_and_its_sender_hears_of_it() {
+async fn large_snapshot_arrives_intact_and_is_acknowledged() {
     let (one, two) = pair().await;
-    let image: Vec<u8> = (0..5_000_000_u32)
+    let contents: Vec<u8> = (0..5_000_000_u32)
         .map(|number| (number % 251) as u8)
         .collect();
     let message = snapshot(&one, two.id, 77);
-    assert!(send_snapshot(&one, two.id, message, image.clone().into()).await);
-    assert_eq!(*two.node.snapshots.lock().unwrap(), [(77, image)]);
+    assert!(send_snapshot(&one, two.id, message, contents.clone().into()).await);
+    assert_eq!(*two.node.snapshots.lock().unwrap(), [(77, contents)]);
 }
 
 #[tokio::test]
-async fn a_snapshot_that_nobody_takes_has_failed() {
+async fn undeliverable_snapshot_reports_failure() {
     let (one, two) = pair().await;
-    let (id, image) = (two.id, Bytes::from_static(b"image"));
-    let stranger = snapshot(&one, MemberId(9), 77);
-    assert!(!send_snapshot(&one, MemberId(9), stranger.clone(), image.clone()).await);
+    let (id, contents) = (two.id, Bytes::from_static(b"image"));
+    let misaddressed = snapshot(&one, MemberId(9), 77);
+    assert!(!send_snapshot(&one, MemberId(9), misaddressed.clone(), contents.clone()).await);
     // It reaches a member that it is not meant for, which refuses it.
-    assert!(!send_snapshot(&one, id, stranger, image.clone()).await);
+    assert!(!send_snapshot(&one, id, misaddressed, contents.clone()).await);
     let message = snapshot(&one, id, 77);
     assert!(two.node.snapshots.lock().unwrap().is_empty());
     two.stop().await;
-    assert!(!send_snapshot(&one, id, message, image).await);
+    assert!(!send_snapshot(&one, id, message, contents).await);
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate_core::boundary::Peer;
 use quorate_core::{ClusterId, MemberId};
-use quorate_net::peer::{Identity, PeerEvent, PeerStatus, Service, Transport, Wire};
+use quorate_net::peer::{Identity, PeerEvent, PeerStatus, Service, Transport, TransportConfig};
 use quorate_proto::raftpb::{Entry, Message, MessageType};
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
@@ -19,7 +19,7 @@ use super::fixed_node::FixedNode;
 pub(crate) const CLUSTER: ClusterId = ClusterId(0xc1);
 
 /// Nothing here takes this long unless it is stuck.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) struct Member {
     pub(crate) id: MemberId,
@@ -36,10 +36,10 @@ impl Member {
     }
 
     pub(crate) async fn start_at(id: u64, address: SocketAddr) -> Self {
-        Self::start_with(id, address, Wire::new(Duration::from_secs(1))).await
+        Self::start_with(id, address, TransportConfig::new(Duration::from_secs(1))).await
     }
 
-    pub(crate) async fn start_with(id: u64, address: SocketAddr, wire: Wire) -> Self {
+    pub(crate) async fn start_with(id: u64, address: SocketAddr, config: TransportConfig) -> Self {
         let listener = TcpListener::bind(address).await.expect("the port is free");
         let address = listener.local_addr().expect("bound");
         let identity = Identity {
@@ -51,7 +51,7 @@ impl Member {
         let (sender, events) = mpsc::unbounded_channel();
         let transport = Arc::new(Transport::new(
             identity,
-            wire,
+            config,
             Handle::current(),
             move |batch| {
                 for event in batch {
@@ -101,7 +101,7 @@ impl Member {
     }
 
     pub(crate) async fn event(&mut self) -> PeerEvent {
-        timeout(PATIENCE, self.events.recv())
+        timeout(TEST_TIMEOUT, self.events.recv())
             .await
             .expect("an event within patience")
             .expect("the transport lives")
@@ -117,16 +117,16 @@ impl Member {
         }
     }
 
-    pub(crate) async fn wait(&self, peer: MemberId, what: impl Fn(&PeerStatus) -> bool) {
-        let mut looks = tokio::time::interval(Duration::from_millis(2));
-        let waited = timeout(PATIENCE, async {
+    pub(crate) async fn wait(&self, peer: MemberId, condition: impl Fn(&PeerStatus) -> bool) {
+        let mut ticker = tokio::time::interval(Duration::from_millis(2));
+        let waited = timeout(TEST_TIMEOUT, async {
             while !self
                 .transport
                 .statuses()
                 .iter()
-                .any(|status| status.member == peer && what(status))
+                .any(|status| status.member == peer && condition(status))
             {
-                looks.tick().await;
+                ticker.tick().await;
             }
         });
         waited

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_core::{ClusterId, LeaseId, MemberId, Revision};
-use quorate_net::peer::{CallError, Endpoint, PeerClient, Wire};
+use quorate_net::peer::{CallError, Endpoint, PeerClient, TransportConfig};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -15,14 +15,19 @@ use super::member::{CLUSTER, Member, heartbeat, pair};
 async fn exchange(member: &Member, request: &[u8]) -> String {
     let mut stream = TcpStream::connect(member.address).await.expect("connects");
     stream.write_all(request).await.expect("is read");
-    let mut answer = Vec::new();
+    let mut response = Vec::new();
     // A reset after the answer is as good as an end.
-    let _ = stream.read_to_end(&mut answer).await;
-    String::from_utf8_lossy(&answer).into_owned()
+    let _ = stream.read_to_end(&mut response).await;
+    String::from_utf8_lossy(&response).into_owned()
 }
 
 /// A request with the headers of member 2, some of them replaced or (with an empty value) left out.
-async fn ask(member: &Member, line: &str, changes: &[(&str, &str)], body: &[u8]) -> String {
+async fn send_request(
+    member: &Member,
+    line: &str,
+    changes: &[(&str, &str)],
+    body: &[u8],
+) -> String {
     let mut headers = vec![
         ("X-Server-From", "2"),
         ("X-Server-Version", "3.7.1"),
@@ -43,16 +48,16 @@ async fn ask(member: &Member, line: &str, changes: &[(&str, &str)], body: &[u8])
     exchange(member, &[head.as_bytes(), body].concat()).await
 }
 
-fn check(answer: &str, status: u16, text: &str) {
+fn check(response: &str, status: u16, text: &str) {
     assert!(
-        answer.starts_with(&format!("HTTP/1.1 {status} ")),
-        "expected {status}: {answer}"
+        response.starts_with(&format!("HTTP/1.1 {status} ")),
+        "expected {status}: {response}"
     );
-    assert!(answer.ends_with(text), "expected {text:?}: {answer}");
+    assert!(response.ends_with(text), "expected {text:?}: {response}");
 }
 
 #[tokio::test]
-async fn requests_for_raft_are_refused_with_etcds_words() {
+async fn invalid_raft_requests_get_etcd_error_responses() {
     let (one, _two) = pair().await;
     let stream = "GET /raft/stream/message/2";
     let cases = [
@@ -140,24 +145,24 @@ async fn requests_for_raft_are_refused_with_etcds_words() {
         ("GET /raft/elsewhere", &[][..], 404, "404 page not found\n"),
     ];
     for (line, changes, status, text) in cases {
-        let answer = ask(&one, line, changes, b"").await;
-        check(&answer, status, text);
+        let response = send_request(&one, line, changes, b"").await;
+        check(&response, status, text);
         if status != 404 || line.contains("stream") {
-            let head = answer.to_ascii_lowercase();
+            let head = response.to_ascii_lowercase();
             assert_eq!(
                 head.contains("x-etcd-cluster-id: c1"),
                 status != 405,
-                "{line}: {answer}"
+                "{line}: {response}"
             );
         }
     }
 }
 
 #[tokio::test]
-async fn posted_messages_are_taken_or_refused() {
+async fn posted_messages_are_validated() {
     use prost::Message as _;
     let (mut one, _two) = pair().await;
-    let post = async |message: Vec<u8>| ask(&one, "POST /raft", &[], &message).await;
+    let post = async |message: Vec<u8>| send_request(&one, "POST /raft", &[], &message).await;
     let message = |from, to| {
         quorate_proto::raftpb::Message {
             from,
@@ -186,7 +191,7 @@ async fn posted_messages_are_taken_or_refused() {
 }
 
 #[tokio::test]
-async fn garbage_ends_its_connection_and_nothing_else() {
+async fn malformed_request_affects_only_its_connection() {
     let (one, mut two) = pair().await;
     two.wait_for_streams(one.id).await;
     one.wait_for_streams(two.id).await;
@@ -214,39 +219,39 @@ async fn garbage_ends_its_connection_and_nothing_else() {
 }
 
 #[tokio::test]
-async fn a_stream_of_garbage_is_dialled_again() {
+async fn malformed_stream_is_redialed() {
     let mut one = Member::start(1).await;
-    let liar = tokio::net::TcpListener::bind("127.0.0.1:0")
+    let fake_peer = tokio::net::TcpListener::bind("127.0.0.1:0")
         .await
         .expect("a port");
-    let peer_urls = vec![format!("http://{}", liar.local_addr().expect("bound"))];
+    let peer_urls = vec![format!("http://{}", fake_peer.local_addr().expect("bound"))];
     one.transport
         .update_peers(vec![quorate_core::boundary::Peer {
             member: MemberId(2),
             peer_urls,
         }]);
-    let answer = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n9\r\n\xff\xff\xff\xff\xff\xff\xff\xff\xff\r\n";
+    let response = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n9\r\n\xff\xff\xff\xff\xff\xff\xff\xff\xff\r\n";
     let mut dials = 0;
     while dials < 6 {
-        let (mut stream, _) = liar.accept().await.expect("accepts");
+        let (mut stream, _) = fake_peer.accept().await.expect("accepts");
         let mut request = vec![0; 1024];
         let read = stream.read(&mut request).await.expect("reads");
         if request[..read].starts_with(b"GET /raft/stream/") {
             dials += 1;
         }
-        stream.write_all(answer).await.expect("is read");
+        stream.write_all(response).await.expect("is read");
         // Held open until the member has hung up.
         let _ = stream.read_to_end(&mut Vec::new()).await;
     }
     one.wait(MemberId(2), |status| status.received_failures >= 4)
         .await;
     one.send(MemberId(2), [heartbeat(1)]);
-    drop(liar);
+    drop(fake_peer);
     while one.event().await != quorate_net::peer::PeerEvent::Unreachable(MemberId(2)) {}
 }
 
 #[tokio::test]
-async fn a_connection_that_asks_nothing_is_closed() {
+async fn connection_without_complete_request_is_closed() {
     let one = Member::start(1).await;
     let (silent, slow) = tokio::join!(
         exchange(&one, b""),
@@ -257,45 +262,49 @@ async fn a_connection_that_asks_nothing_is_closed() {
 }
 
 #[tokio::test]
-async fn single_calls_are_answered() {
+async fn peer_queries_and_lease_requests_are_served() {
     let (one, two) = pair().await;
-    let client = PeerClient::new(&Wire::new(Duration::from_secs(1)));
-    let at = Endpoint::parse(&one.peer().peer_urls[0]).expect("a URL");
+    let client = PeerClient::new(&TransportConfig::new(Duration::from_secs(1)));
+    let endpoint = Endpoint::parse(&one.peer().peer_urls[0]).expect("a URL");
 
-    let (cluster, members) = client.members(&at).await.expect("members");
+    let (cluster, members) = client.members(&endpoint).await.expect("members");
     assert_eq!((cluster, members[0].id), (CLUSTER, 9));
     assert_eq!(
-        client.versions(&at).await.expect("versions").cluster,
+        client.versions(&endpoint).await.expect("versions").cluster,
         "3.7.0"
     );
-    assert!(!client.downgrade_enabled(&at).await.expect("downgrade"));
+    assert!(
+        !client
+            .downgrade_enabled(&endpoint)
+            .await
+            .expect("downgrade")
+    );
 
     let hash = client
-        .hash_kv(&at, CLUSTER, Revision(0))
+        .hash_kv(&endpoint, CLUSTER, Revision(0))
         .await
         .expect("hash");
     assert_eq!(
         (hash.hash, hash.compact_revision, hash.hash_revision),
         (4, -1, 10)
     );
-    let refused = client
-        .hash_kv(&at, CLUSTER, Revision(11))
+    let error = client
+        .hash_kv(&endpoint, CLUSTER, Revision(11))
         .await
         .expect_err("in the future")
         .to_string();
     assert!(
-        refused.contains("400")
-            && refused.ends_with("mvcc: required revision is a future revision"),
-        "{refused}"
+        error.contains("400") && error.ends_with("mvcc: required revision is a future revision"),
+        "{error}"
     );
-    let refused = client
-        .hash_kv(&at, ClusterId(5), Revision(0))
+    let error = client
+        .hash_kv(&endpoint, ClusterId(5), Revision(0))
         .await
         .expect_err("foreign")
         .to_string();
     assert!(
-        refused.contains("412") && refused.ends_with("cluster ID mismatch"),
-        "{refused}"
+        error.contains("412") && error.ends_with("cluster ID mismatch"),
+        "{error}"
     );
 
     assert_eq!(
@@ -328,7 +337,7 @@ async fn single_calls_are_answered() {
 }
 
 #[tokio::test]
-async fn single_calls_check_their_method_and_size() {
+async fn peer_queries_validate_method_and_body() {
     let one = Member::start(1).await;
     for path in [
         "/members",
@@ -337,53 +346,53 @@ async fn single_calls_check_their_method_and_size() {
         "/members/hashkv",
     ] {
         check(
-            &ask(&one, &format!("POST {path}"), &[], b"").await,
+            &send_request(&one, &format!("POST {path}"), &[], b"").await,
             405,
             "Method Not Allowed\n",
         );
     }
     check(
-        &ask(&one, "GET /leases", &[], b"").await,
+        &send_request(&one, "GET /leases", &[], b"").await,
         405,
         "Method Not Allowed\n",
     );
     check(
-        &ask(&one, "POST /leases", &[], &[0; 65_537]).await,
+        &send_request(&one, "POST /leases", &[], &[0; 65_537]).await,
         413,
         "request body too large\n",
     );
     check(
-        &ask(&one, "POST /leases", &[], b"\xff").await,
+        &send_request(&one, "POST /leases", &[], b"\xff").await,
         400,
         "error unmarshalling request\n",
     );
     check(
-        &ask(&one, "POST /leases/internal", &[], b"").await,
+        &send_request(&one, "POST /leases/internal", &[], b"").await,
         400,
         "error unmarshalling request\n",
     );
     check(
-        &ask(&one, "GET /members/hashkv", &[], b"no json").await,
+        &send_request(&one, "GET /members/hashkv", &[], b"no json").await,
         400,
         "error unmarshalling request\n",
     );
     check(
-        &ask(&one, "GET /elsewhere", &[], b"").await,
+        &send_request(&one, "GET /elsewhere", &[], b"").await,
         404,
         "404 page not found\n",
     );
-    let probe = ask(&one, "GET /raft/probing", &[], b"").await;
+    let probe = send_request(&one, "GET /raft/probing", &[], b"").await;
     assert!(probe.contains(r#"{"OK":true,"Now":"20"#), "{probe}");
 }
 
 #[tokio::test]
-async fn many_idle_connections_do_not_keep_a_member_out() {
+async fn idle_connections_do_not_block_requests() {
     let one = Arc::new(Member::start(1).await);
     let mut idle = Vec::new();
     for _ in 0..100 {
         idle.push(TcpStream::connect(one.address).await.expect("connects"));
     }
-    let client = PeerClient::new(&Wire::new(Duration::from_secs(1)));
-    let at = Endpoint::parse(&one.peer().peer_urls[0]).expect("a URL");
-    client.versions(&at).await.expect("is answered");
+    let client = PeerClient::new(&TransportConfig::new(Duration::from_secs(1)));
+    let endpoint = Endpoint::parse(&one.peer().peer_urls[0]).expect("a URL");
+    client.versions(&endpoint).await.expect("is answered");
 }

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use quorate_core::MemberId;
 use quorate_core::boundary::Peer;
-use quorate_net::peer::{PeerEvent, Wire};
+use quorate_net::peer::{PeerEvent, TransportConfig};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::member::{Member, heartbeat};
 
 /// Waits for a message from the peer. No event may say meanwhile that the member was removed.
-async fn hear_from(member: &mut Member, peer: &Member) {
+async fn expect_message_from(member: &mut Member, peer: &Member) {
     peer.transport.update_peers(vec![member.peer()]);
     member.transport.update_peers(vec![peer.peer()]);
     peer.send(member.id, [heartbeat(7)]);
@@ -25,14 +25,14 @@ async fn hear_from(member: &mut Member, peer: &Member) {
 }
 
 /// A server that listens where a peer should be.
-struct Stranger(TcpListener);
+struct FakePeer(TcpListener);
 
-impl Stranger {
+impl FakePeer {
     async fn listen() -> Self {
         Self(TcpListener::bind("127.0.0.1:0").await.expect("a port"))
     }
 
-    fn in_place_of(&self, member: MemberId) -> Peer {
+    fn as_peer(&self, member: MemberId) -> Peer {
         let address = self.0.local_addr().expect("bound");
         Peer {
             member,
@@ -41,7 +41,7 @@ impl Stranger {
     }
 
     /// The next request: its method and path, and its connection.
-    async fn asked(&self) -> (String, TcpStream) {
+    async fn next_request(&self) -> (String, TcpStream) {
         let (mut stream, _) = self.0.accept().await.expect("accepts");
         let mut request = vec![0; 4096];
         let read = stream.read(&mut request).await.expect("reads");
@@ -52,7 +52,7 @@ impl Stranger {
 }
 
 #[tokio::test]
-async fn a_peer_at_the_address_of_another_one_makes_nobody_leave() {
+async fn wrong_member_at_peer_address_does_not_cause_removal() {
     let (mut one, two, three) = (
         Member::start(1).await,
         Member::start(2).await,
@@ -65,12 +65,12 @@ async fn a_peer_at_the_address_of_another_one_makes_nobody_leave() {
     }]);
     one.send(two.id, [heartbeat(1)]);
     assert_eq!(one.event().await, PeerEvent::Unreachable(two.id));
-    hear_from(&mut one, &two).await;
+    expect_message_from(&mut one, &two).await;
 }
 
 #[tokio::test]
 async fn invalid_peer_responses_only_mark_the_peer_unreachable() {
-    for answer in [
+    for response in [
         "403 Forbidden\r\n",
         "410 Gone\r\n",
         "412 Precondition Failed\r\nX-Server-Version: nonsense\r\n",
@@ -79,41 +79,41 @@ async fn invalid_peer_responses_only_mark_the_peer_unreachable() {
     ] {
         // Both anew: a message would be lost on a stream that the last round has left.
         let (mut one, two) = (Member::start(1).await, Member::start(2).await);
-        let stranger = Stranger::listen().await;
-        one.transport
-            .update_peers(vec![stranger.in_place_of(two.id)]);
+        let fake_peer = FakePeer::listen().await;
+        one.transport.update_peers(vec![fake_peer.as_peer(two.id)]);
         one.send(two.id, [heartbeat(1)]);
-        let mut unanswered = vec!["POST /raft", "GET /raft/stream/m"];
-        while !unanswered.is_empty() {
-            let (asked, mut stream) = stranger.asked().await;
-            let answer = format!("HTTP/1.1 {answer}Connection: close\r\nContent-Length: 0\r\n\r\n");
+        let mut pending = vec!["POST /raft", "GET /raft/stream/m"];
+        while !pending.is_empty() {
+            let (request_line, mut stream) = fake_peer.next_request().await;
+            let response =
+                format!("HTTP/1.1 {response}Connection: close\r\nContent-Length: 0\r\n\r\n");
             // It may have given up.
-            let _ = stream.write_all(answer.as_bytes()).await;
-            unanswered.retain(|line| !asked.starts_with(line));
+            let _ = stream.write_all(response.as_bytes()).await;
+            pending.retain(|line| !request_line.starts_with(line));
         }
         assert_eq!(one.event().await, PeerEvent::Unreachable(two.id));
-        hear_from(&mut one, &two).await;
+        expect_message_from(&mut one, &two).await;
     }
 }
 
 #[tokio::test]
-async fn a_peer_that_falls_silent_is_not_active_for_long() {
-    let wire = Wire {
+async fn silent_peer_becomes_inactive() {
+    let config = TransportConfig {
         read_timeout: Duration::from_millis(50),
-        ..Wire::new(Duration::from_secs(1))
+        ..TransportConfig::new(Duration::from_secs(1))
     };
     let address = "127.0.0.1:0".parse().expect("an address");
-    let one = Member::start_with(1, address, wire).await;
-    let stranger = Stranger::listen().await;
+    let one = Member::start_with(1, address, config).await;
+    let fake_peer = FakePeer::listen().await;
     let two = MemberId(2);
-    one.transport.update_peers(vec![stranger.in_place_of(two)]);
+    one.transport.update_peers(vec![fake_peer.as_peer(two)]);
     // Both streams open, and then nothing arrives any more, not even the end.
     let mut open = Vec::new();
     while open.len() < 2 {
-        let (asked, mut stream) = stranger.asked().await;
-        if asked.starts_with("GET /raft/stream/") {
-            let answer = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n";
-            stream.write_all(answer).await.expect("it listens");
+        let (request_line, mut stream) = fake_peer.next_request().await;
+        if request_line.starts_with("GET /raft/stream/") {
+            let response = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n";
+            stream.write_all(response).await.expect("it listens");
             open.push(stream);
         }
     }

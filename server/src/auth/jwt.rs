@@ -39,7 +39,7 @@ struct Claims<'a> {
 }
 
 #[derive(Deserialize)]
-struct ReadClaims {
+struct ParsedClaims {
     exp: Option<f64>,
     nbf: Option<f64>,
     revision: f64,
@@ -52,23 +52,26 @@ impl Jwt {
     }
 
     /// A token for a user at an auth revision.
-    pub(super) fn sign(&self, who: &Identity) -> Result<String, IssueError> {
-        self.sign_until(who, unix_time().saturating_add(self.ttl))
+    pub(super) fn sign(&self, identity: &Identity) -> Result<String, IssueError> {
+        self.sign_until(identity, unix_time().saturating_add(self.ttl))
     }
 
-    fn sign_until(&self, who: &Identity, end: Duration) -> Result<String, IssueError> {
+    fn sign_until(&self, identity: &Identity, expiry: Duration) -> Result<String, IssueError> {
         let header = Header {
             alg: self.keys.method().name().to_owned(),
             typ: "JWT".to_owned(),
         };
         let claims = Claims {
-            exp: end.as_secs(),
-            revision: who.revision,
-            username: &who.user,
+            exp: expiry.as_secs(),
+            revision: identity.revision,
+            username: &identity.user,
         };
-        let text = format!("{}.{}", part(&header), part(&claims));
-        let signature = self.keys.sign(text.as_bytes())?;
-        Ok(format!("{text}.{}", URL_SAFE_NO_PAD.encode(signature)))
+        let signing_input = format!("{}.{}", encode_segment(&header), encode_segment(&claims));
+        let signature = self.keys.sign(signing_input.as_bytes())?;
+        Ok(format!(
+            "{signing_input}.{}",
+            URL_SAFE_NO_PAD.encode(signature)
+        ))
     }
 
     /// Whose a token is; `None` if it is not signed by our key, or over.
@@ -76,33 +79,33 @@ impl Jwt {
         if token.len() > TOKEN_BYTES_MAX {
             return None;
         }
-        let (text, signature) = token.rsplit_once('.')?;
-        let (header, claims) = text.split_once('.')?;
-        let header: Header = read(header)?;
+        let (signing_input, signature) = token.rsplit_once('.')?;
+        let (header, claims) = signing_input.split_once('.')?;
+        let header: Header = decode_segment(header)?;
         if header.alg != self.keys.method().name() {
             return None;
         }
         let signature = URL_SAFE_NO_PAD.decode(signature).ok()?;
-        if !self.keys.verifies(text.as_bytes(), &signature) {
+        if !self.keys.verify(signing_input.as_bytes(), &signature) {
             return None;
         }
-        let claims: ReadClaims = read(claims)?;
+        let claims: ParsedClaims = decode_segment(claims)?;
         let now = unix_time().as_secs_f64();
-        let is_over = claims.exp.is_some_and(|end| now >= end);
-        let is_early = claims.nbf.is_some_and(|begin| now < begin);
-        (!is_over && !is_early).then_some(Identity {
+        let is_expired = claims.exp.is_some_and(|expiry| now >= expiry);
+        let is_not_yet_valid = claims.nbf.is_some_and(|not_before| now < not_before);
+        (!is_expired && !is_not_yet_valid).then_some(Identity {
             user: claims.username,
             revision: claims.revision as u64,
         })
     }
 }
 
-fn part(value: &impl Serialize) -> String {
+fn encode_segment(value: &impl Serialize) -> String {
     URL_SAFE_NO_PAD.encode(serde_json::to_vec(value).expect("texts and numbers are JSON"))
 }
 
-fn read<T: for<'a> Deserialize<'a>>(part: &str) -> Option<T> {
-    serde_json::from_slice(&URL_SAFE_NO_PAD.decode(part).ok()?).ok()
+fn decode_segment<T: for<'a> Deserialize<'a>>(segment: &str) -> Option<T> {
+    serde_json::from_slice(&URL_SAFE_NO_PAD.decode(segment).ok()?).ok()
 }
 
 fn unix_time() -> Duration {
@@ -117,7 +120,7 @@ mod tests {
     use super::*;
 
     fn jwt(secret: &[u8]) -> Jwt {
-        let method = Method::named("HS256").expect("it is known");
+        let method = Method::from_name("HS256").expect("it is known");
         let keys = Keys::load(method, None, Some(secret)).expect("any bytes are a secret");
         Jwt::new(keys, Duration::from_secs(60))
     }
@@ -130,21 +133,21 @@ mod tests {
     }
 
     #[test]
-    fn a_token_tells_its_user_to_those_with_the_key() {
+    fn token_verifies_only_with_the_signing_key() {
         let token = jwt(b"secret").sign(&alice()).expect("it signs");
         assert_eq!(jwt(b"secret").verify(&token), Some(alice()));
         assert_eq!(jwt(b"other").verify(&token), None);
     }
 
     #[test]
-    fn tokens_that_were_touched_are_worth_nothing() {
+    fn tampered_tokens_are_rejected() {
         let jwt = jwt(b"secret");
         let token = jwt.sign(&alice()).expect("it signs");
         for at in 0..token.len() {
             let mut bytes = token.clone().into_bytes();
             bytes[at] = if bytes[at] == b'A' { b'B' } else { b'A' };
-            let touched = String::from_utf8(bytes).expect("it is ASCII");
-            assert_eq!(jwt.verify(&touched), None, "byte {at}");
+            let tampered = String::from_utf8(bytes).expect("it is ASCII");
+            assert_eq!(jwt.verify(&tampered), None, "byte {at}");
         }
         for bad in ["", ".", "..", "a.b", "a.b.c", &token[..token.len() - 1]] {
             assert_eq!(jwt.verify(bad), None, "{bad}");
@@ -152,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn the_token_does_not_choose_the_algorithm() {
+    fn tokens_with_another_algorithm_are_rejected() {
         let jwt = jwt(b"secret");
         let claims = Claims {
             exp: u64::from(u32::MAX),
@@ -164,18 +167,18 @@ mod tests {
                 alg: alg.to_owned(),
                 typ: "JWT".to_owned(),
             };
-            let text = format!("{}.{}", part(&header), part(&claims));
-            assert_eq!(jwt.verify(&format!("{text}.")), None);
-            let signature = jwt.keys.sign(text.as_bytes()).expect("it signs");
-            let token = format!("{text}.{}", URL_SAFE_NO_PAD.encode(signature));
+            let signing_input = format!("{}.{}", encode_segment(&header), encode_segment(&claims));
+            assert_eq!(jwt.verify(&format!("{signing_input}.")), None);
+            let signature = jwt.keys.sign(signing_input.as_bytes()).expect("it signs");
+            let token = format!("{signing_input}.{}", URL_SAFE_NO_PAD.encode(signature));
             assert_eq!(jwt.verify(&token), None, "{alg}");
         }
     }
 
     #[test]
-    fn a_token_is_over_when_its_time_is() {
+    fn expired_token_is_rejected() {
         let jwt = jwt(b"secret");
-        let over = jwt.sign_until(&alice(), unix_time()).expect("it signs");
-        assert_eq!(jwt.verify(&over), None);
+        let expired = jwt.sign_until(&alice(), unix_time()).expect("it signs");
+        assert_eq!(jwt.verify(&expired), None);
     }
 }

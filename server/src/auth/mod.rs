@@ -20,45 +20,46 @@ use quorate_core::auth::{AuthView, Identity, TokenChange};
 use quorate_core::types::Index;
 
 pub use self::options::{AuthOptionsError, TokenKind};
-pub(crate) use self::password::Passwords;
-use self::tokens::Tokens;
+pub(crate) use self::password::PasswordHasher;
+use self::tokens::SimpleTokens;
 use crate::clock::Clock;
+pub use crate::compat::auth::*;
 use crate::config::Config;
 
 /// The random letters of a simple token; etcd's number.
-const PREFIX_LETTERS: usize = 16;
+const TOKEN_PREFIX_LEN: usize = 16;
 
 /// What turns credentials into users.
 #[derive(Debug)]
-pub struct Guard {
+pub struct Authenticator {
     /// The rules as they are applied.
     pub(crate) rules: AuthView,
     /// Hashes and compares.
-    pub(crate) passwords: Passwords,
+    pub(crate) passwords: PasswordHasher,
     kind: TokenKind,
-    tokens: Tokens,
+    tokens: SimpleTokens,
     clock: Clock,
 }
 
 /// What a token says.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Told {
+pub(crate) enum TokenLookup {
     /// Whose it is.
     User(Identity),
     /// It may be good once this member has applied so much.
-    After(Index),
+    PendingLogin(Index),
     /// It is good for nothing.
     Invalid,
 }
 
-impl Guard {
+impl Authenticator {
     /// With the token kind and the cost of the configuration.
     pub fn new(config: &Config, rules: AuthView, clock: Clock) -> Result<Self, AuthOptionsError> {
         Ok(Self {
             rules,
-            passwords: Passwords::new(config.bcrypt_cost),
+            passwords: PasswordHasher::new(config.bcrypt_cost),
             kind: TokenKind::parse(&config.auth_token)?,
-            tokens: Tokens::new(config.auth_token_ttl),
+            tokens: SimpleTokens::new(config.auth_token_ttl),
             clock,
         })
     }
@@ -71,34 +72,41 @@ impl Guard {
     }
 
     /// Whose a token is; the use of a simple token prolongs it.
-    pub(crate) fn look_up(&self, token: &str) -> Told {
+    pub(crate) fn look_up(&self, token: &str) -> TokenLookup {
         match &self.kind {
             TokenKind::Simple => {
                 // The rules first: what is checked at this revision may not have changed since.
                 let revision = self.rules.rules().revision();
                 match self.tokens.use_token(self.clock.now(), token) {
-                    Some(user) => Told::User(Identity { user, revision }),
-                    None => tokens::index_of(token).map_or(Told::Invalid, Told::After),
+                    Some(user) => TokenLookup::User(Identity { user, revision }),
+                    None => tokens::index_of(token)
+                        .map_or(TokenLookup::Invalid, TokenLookup::PendingLogin),
                 }
             }
-            TokenKind::Jwt(jwt) => jwt.verify(token).map_or(Told::Invalid, Told::User),
-            TokenKind::None => Told::Invalid,
+            TokenKind::Jwt(jwt) => jwt
+                .verify(token)
+                .map_or(TokenLookup::Invalid, TokenLookup::User),
+            TokenKind::None => TokenLookup::Invalid,
         }
     }
 
     /// The random part of the next token.
     pub(crate) fn token_prefix(&self) -> String {
         match self.kind {
-            TokenKind::Simple => tokens::random_letters(PREFIX_LETTERS),
+            TokenKind::Simple => tokens::random_letters(TOKEN_PREFIX_LEN),
             TokenKind::Jwt(_) | TokenKind::None => String::new(),
         }
     }
 
     /// The token of a login that was applied, given the simple one that the entry makes.
-    pub(crate) fn issue(&self, simple: String, who: &Identity) -> Result<String, IssueError> {
+    pub(crate) fn issue(
+        &self,
+        simple_token: String,
+        identity: &Identity,
+    ) -> Result<String, IssueError> {
         match &self.kind {
-            TokenKind::Simple => Ok(simple),
-            TokenKind::Jwt(jwt) => jwt.sign(who),
+            TokenKind::Simple => Ok(simple_token),
+            TokenKind::Jwt(jwt) => jwt.sign(identity),
             TokenKind::None => Err(IssueError::NoTokens),
         }
     }
@@ -115,5 +123,5 @@ pub(crate) enum IssueError {
     VerifyOnly,
     /// The key does not sign.
     #[error("auth: cannot sign the token with the configured key")]
-    Unsigned,
+    SigningFailed,
 }

@@ -8,7 +8,7 @@ use super::keys::{KeyError, Keys, Method};
 use crate::config::go_duration;
 
 /// What JWT tokens live for unless `ttl` says otherwise.
-const JWT_TTL: Duration = Duration::from_secs(300);
+const DEFAULT_JWT_TTL: Duration = Duration::from_secs(300);
 
 /// The kinds of token.
 #[derive(Debug)]
@@ -60,12 +60,12 @@ fn jwt(options: &BTreeMap<&str, &str>) -> Result<Jwt, AuthOptionsError> {
     let option = |name: &str| options.get(name).copied().filter(|value| !value.is_empty());
     let ttl = match option("ttl") {
         Some(text) => go_duration(text).map_err(AuthOptionsError::Option)?,
-        None => JWT_TTL,
+        None => DEFAULT_JWT_TTL,
     };
     let public = option("pub-key").map(read).transpose()?;
     let private = option("priv-key").map(read).transpose()?;
     let name = option("sign-method").unwrap_or_default();
-    let method = Method::named(name).ok_or_else(|| {
+    let method = Method::from_name(name).ok_or_else(|| {
         AuthOptionsError::Option(format!("auth: invalid auth signature method {name:?}"))
     })?;
     let keys = Keys::load(method, public.as_deref(), private.as_deref())?;
@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kinds_are_told_apart_and_nonsense_is_refused() {
+    fn parses_token_kinds_and_rejects_invalid_options() {
         assert!(matches!(TokenKind::parse("simple"), Ok(TokenKind::Simple)));
         assert!(matches!(TokenKind::parse(""), Ok(TokenKind::None)));
         for bad in [

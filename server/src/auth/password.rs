@@ -12,12 +12,12 @@ use quorate_core::auth::{Identity, Rules};
 use quorate_core::error::RequestError;
 use tokio::sync::Semaphore;
 
-use crate::clients::at_its_cost;
+use crate::accounting::charge_to_current_client;
 
 /// Longer passwords would be cut, and are refused.
 const PASSWORD_BYTES_MAX: usize = 72;
 /// Passwords that wait for their turn; more are refused at once.
-const WAITING_MAX: usize = 256;
+const QUEUED_MAX: usize = 256;
 
 /// etcd's words when a user without password is asked for one.
 const NO_PASSWORD_USER: &str =
@@ -25,25 +25,24 @@ const NO_PASSWORD_USER: &str =
 
 /// What hashes passwords and compares them.
 #[derive(Debug)]
-pub(crate) struct Passwords {
+pub(crate) struct PasswordHasher {
     cost: u32,
-    turns: Arc<Semaphore>,
-    waiting: Arc<Semaphore>,
+    hash_permits: Arc<Semaphore>,
+    queue_permits: Arc<Semaphore>,
 }
 
-impl Passwords {
+impl PasswordHasher {
     pub(super) fn new(cost: u32) -> Self {
         Self {
             cost,
-            turns: Arc::new(Semaphore::new(Self::at_once())),
-            waiting: Arc::new(Semaphore::new(WAITING_MAX)),
+            hash_permits: Arc::new(Semaphore::new(Self::max_concurrency())),
+            queue_permits: Arc::new(Semaphore::new(QUEUED_MAX)),
         }
     }
 
     /// All processors but one, which is left for everything else.
-    fn at_once() -> usize {
-        std::thread::available_parallelism()
-            .map_or(1, |processors| processors.get().saturating_sub(1).max(1))
+    fn max_concurrency() -> usize {
+        std::thread::available_parallelism().map_or(1, |cpus| cpus.get().saturating_sub(1).max(1))
     }
 
     /// The hash of a new password, as an entry carries it.
@@ -78,19 +77,19 @@ impl Passwords {
         if user.options.is_some_and(|options| options.no_password) {
             return Err(RequestError::Other(NO_PASSWORD_USER.into()));
         }
-        let who = Identity {
+        let identity = Identity {
             user: name.to_owned(),
             revision: rules.revision(),
         };
         let (hash, password) = (user.password.clone(), password.to_owned());
-        let fits = self
+        let is_match = self
             .run(move || {
                 std::str::from_utf8(&hash)
                     .is_ok_and(|hash| bcrypt::verify(password, hash).unwrap_or(false))
             })
             .await?;
-        if fits {
-            Ok(who)
+        if is_match {
+            Ok(identity)
         } else {
             Err(RequestError::AuthFailed)
         }
@@ -101,18 +100,18 @@ impl Passwords {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, RequestError> {
-        let _waiting = Arc::clone(&self.waiting)
+        let _queue_permit = Arc::clone(&self.queue_permits)
             .try_acquire_owned()
             .map_err(|_| RequestError::RequestTooManyRequests)?;
-        let turn = Arc::clone(&self.turns)
+        let permit = Arc::clone(&self.hash_permits)
             .acquire_owned()
             .await
             .expect("it is never closed");
         let run = move || {
-            let _turn = turn;
+            let _permit = permit;
             work()
         };
-        tokio::task::spawn_blocking(at_its_cost(run))
+        tokio::task::spawn_blocking(charge_to_current_client(run))
             .await
             .map_err(|_| RequestError::Stopped)
     }
@@ -126,8 +125,8 @@ mod tests {
 
     use super::*;
 
-    fn passwords() -> Passwords {
-        Passwords::new(4)
+    fn passwords() -> PasswordHasher {
+        PasswordHasher::new(4)
     }
 
     fn rules(password: &[u8]) -> Auth {
@@ -146,7 +145,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_hash_fits_its_password_alone() {
+    async fn hash_matches_only_its_password() {
         let hashed = passwords()
             .hash("pässword".into())
             .await
@@ -154,9 +153,9 @@ mod tests {
         let hash = STANDARD.decode(hashed).expect("base64");
         assert!(hash.starts_with(b"$2a$04$"));
         let auth = rules(&hash);
-        let who = passwords().check(auth.rules(), "alice", "pässword").await;
+        let identity = passwords().check(auth.rules(), "alice", "pässword").await;
         assert_eq!(
-            who.map(|who| (who.user, who.revision)),
+            identity.map(|identity| (identity.user, identity.revision)),
             Ok(("alice".into(), 7))
         );
         for (name, password, error) in [
@@ -171,12 +170,12 @@ mod tests {
             );
         }
         let off = Auth::default();
-        let refused = passwords().check(off.rules(), "alice", "pässword").await;
-        assert_eq!(refused, Err(RequestError::AuthNotEnabled));
+        let result = passwords().check(off.rules(), "alice", "pässword").await;
+        assert_eq!(result, Err(RequestError::AuthNotEnabled));
     }
 
     #[tokio::test]
-    async fn hashes_that_go_has_made_are_understood() {
+    async fn verifies_hashes_generated_by_go() {
         // bcrypt.GenerateFromPassword([]byte("allmine"), 10) of golang.org/x/crypto, from its own tests.
         let auth = rules(b"$2a$10$XajjQvNhvvRt5GSeFk1xFeyqRrsxkhBkUiQeg0dt.wU1qD4aFDcga");
         assert!(
@@ -186,16 +185,16 @@ mod tests {
                 .is_ok()
         );
         let damaged = rules(b"\xff");
-        let refused = passwords().check(damaged.rules(), "alice", "allmine").await;
-        assert_eq!(refused, Err(RequestError::AuthFailed));
+        let result = passwords().check(damaged.rules(), "alice", "allmine").await;
+        assert_eq!(result, Err(RequestError::AuthFailed));
     }
 
     #[tokio::test]
-    async fn long_passwords_are_refused_rather_than_cut() {
+    async fn long_passwords_are_rejected_instead_of_truncated() {
         assert!(passwords().hash("x".repeat(72)).await.is_ok());
-        let refused = passwords().hash("x".repeat(73)).await;
+        let result = passwords().hash("x".repeat(73)).await;
         assert_eq!(
-            refused,
+            result,
             Err(RequestError::Other(
                 "bcrypt: password length exceeds 72 bytes".into()
             ))
@@ -203,16 +202,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn those_who_wait_for_their_turn_are_counted() {
+    async fn full_queue_rejects_requests() {
         let passwords = passwords();
-        let places = Arc::clone(&passwords.waiting)
-            .try_acquire_many_owned(WAITING_MAX as u32)
+        let permits = Arc::clone(&passwords.queue_permits)
+            .try_acquire_many_owned(QUEUED_MAX as u32)
             .expect("nobody waits");
         assert_eq!(
             passwords.hash("x".into()).await,
             Err(RequestError::RequestTooManyRequests)
         );
-        drop(places);
+        drop(permits);
         assert!(passwords.hash("x".into()).await.is_ok());
     }
 }

@@ -17,13 +17,13 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The tokens that are good on this member.
 #[derive(Debug)]
-pub(super) struct Tokens {
+pub(super) struct SimpleTokens {
     ttl: Duration,
-    known: Mutex<Known>,
+    table: Mutex<TokenTable>,
 }
 
 #[derive(Debug, Default)]
-struct Known {
+struct TokenTable {
     logins: HashMap<String, Login>,
     sweep_at: Time,
 }
@@ -31,51 +31,51 @@ struct Known {
 #[derive(Debug)]
 struct Login {
     user: String,
-    ends: Time,
+    expires_at: Time,
 }
 
-impl Tokens {
+impl SimpleTokens {
     pub(super) fn new(ttl: Duration) -> Self {
         Self {
             ttl: if ttl.is_zero() { TTL_DEFAULT } else { ttl },
-            known: Mutex::default(),
+            table: Mutex::default(),
         }
     }
 
     pub(super) fn on_change(&self, now: Time, change: TokenChange) {
-        let mut known = self.lock();
+        let mut table = self.lock();
         match change {
             TokenChange::Assigned { token, user } => {
-                known.sweep(now);
-                let ends = now.after(self.ttl);
-                known.logins.insert(token, Login { user, ends });
+                table.sweep(now);
+                let expires_at = now.after(self.ttl);
+                table.logins.insert(token, Login { user, expires_at });
             }
-            TokenChange::UserChanged(user) => known.logins.retain(|_, login| login.user != user),
-            TokenChange::AllVoid => known.logins.clear(),
+            TokenChange::UserChanged(user) => table.logins.retain(|_, login| login.user != user),
+            TokenChange::AllVoid => table.logins.clear(),
         }
     }
 
     /// The user of a token, which is good for its whole time again.
     pub(super) fn use_token(&self, now: Time, token: &str) -> Option<String> {
-        let mut known = self.lock();
-        let login = known
+        let mut table = self.lock();
+        let login = table
             .logins
             .get_mut(token)
-            .filter(|login| now < login.ends)?;
-        login.ends = now.after(self.ttl);
+            .filter(|login| now < login.expires_at)?;
+        login.expires_at = now.after(self.ttl);
         Some(login.user.clone())
     }
 
-    fn lock(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, TokenTable> {
+        self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Known {
+impl TokenTable {
     /// Forgets tokens whose time is over. Each login may look at all, but not more often than once a while.
     fn sweep(&mut self, now: Time) {
         if now >= self.sweep_at {
-            self.logins.retain(|_, login| now < login.ends);
+            self.logins.retain(|_, login| now < login.expires_at);
             self.sweep_at = now.after(SWEEP_INTERVAL);
         }
     }
@@ -114,8 +114,8 @@ mod tests {
     }
 
     #[test]
-    fn a_token_lives_as_long_as_it_is_used() {
-        let tokens = Tokens::new(TTL);
+    fn using_a_token_resets_its_ttl() {
+        let tokens = SimpleTokens::new(TTL);
         tokens.on_change(at(0), assigned("a.1", "alice"));
         assert_eq!(tokens.use_token(at(299), "a.1").as_deref(), Some("alice"));
         assert_eq!(tokens.use_token(at(598), "a.1").as_deref(), Some("alice"));
@@ -125,8 +125,8 @@ mod tests {
     }
 
     #[test]
-    fn a_changed_user_and_a_switched_off_auth_void_tokens() {
-        let tokens = Tokens::new(Duration::ZERO);
+    fn changing_a_user_or_disabling_auth_invalidates_tokens() {
+        let tokens = SimpleTokens::new(Duration::ZERO);
         for (token, user) in [("a.1", "alice"), ("b.2", "bob"), ("c.3", "alice")] {
             tokens.on_change(at(0), assigned(token, user));
         }
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn the_number_of_a_token_is_read_as_etcd_reads_it() {
+    fn token_index_is_parsed_as_in_etcd() {
         assert_eq!(index_of("abc.27"), Some(Index(27)));
         for bad in [
             "abc",

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_backup::writer::{Action, Lane, Outcome, Writer};
-use quorate_backup::{Observation, Place, PlaceError};
+use quorate_backup::{BackupTarget, BackupTargetError, Observation};
 use quorate_core::types::Index;
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, mpsc, oneshot};
@@ -12,10 +12,10 @@ use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{MissedTickBehavior, interval};
 use tracing::warn;
 
-use super::images::{Images, Taken, store};
-use super::log::Log;
 use super::observer::Observer;
 use super::report::Reporter;
+use super::snapshots::{CapturedSnapshot, SnapshotSource, upload_snapshot};
+use super::wal::WalReader;
 use crate::state::ServerState;
 
 /// How often the state machine gets new observations.
@@ -33,12 +33,12 @@ pub(super) struct Driver {
 /// Everything that actions operate on.
 #[derive(Debug)]
 pub(super) struct Executor {
-    pub(super) place: Place,
+    pub(super) target: BackupTarget,
     pub(super) state: Arc<ServerState>,
-    pub(super) log: Mutex<Log>,
-    pub(super) images: Images,
+    pub(super) wal: Mutex<WalReader>,
+    pub(super) snapshots: SnapshotSource,
     /// The image between `TakeImage` and `UploadImage`.
-    pub(super) taken: Mutex<Option<Taken>>,
+    pub(super) pending_snapshot: Mutex<Option<CapturedSnapshot>>,
 }
 
 impl Driver {
@@ -105,7 +105,7 @@ async fn run_action(
     lane: Lane,
     action: Action,
 ) -> (Lane, Result<Outcome, String>) {
-    let blocks = executor.place.folder().is_some() && !matches!(action, Action::CopyLog { .. });
+    let blocks = executor.target.directory().is_some() && !matches!(action, Action::CopyLog { .. });
     let execution = async move { executor.execute(action).await };
     let task = if blocks {
         spawn_blocking(move || Handle::current().block_on(execution))
@@ -123,55 +123,61 @@ impl Executor {
                 last,
                 bytes_max,
             } => {
-                let mut log = self.log.lock().await;
-                let entries = log.copy(Index(first), Index(last), bytes_max).await?;
+                let mut wal = self.wal.lock().await;
+                let entries = wal.copy(Index(first), Index(last), bytes_max).await?;
                 Ok(Outcome::Entries(entries))
             }
             Action::TakeImage => {
-                let taken = self.images.take().await?;
+                let captured = self.snapshots.take().await?;
                 let outcome = Outcome::Taken {
-                    index: taken.image.index.0,
-                    revision: taken.image.revision.0,
-                    time: taken.time,
+                    index: captured.snapshot.index.0,
+                    revision: captured.snapshot.revision.0,
+                    time: captured.time,
                 };
-                *self.taken.lock().await = Some(taken);
+                *self.pending_snapshot.lock().await = Some(captured);
                 Ok(outcome)
             }
             Action::UploadImage(path) => {
                 // First, because abandoned uploads may be what keeps the image from fitting.
-                if let Err(error) = self.place.sweep(self.state.cluster.0) {
+                if let Err(error) = self.target.remove_stale_uploads(self.state.cluster.0) {
                     warn!(%error, "cannot remove abandoned uploads");
                 }
-                let taken = self.taken.lock().await.take();
-                let image = taken.expect("an image is taken before its upload").image;
-                let bytes = store(image, &self.place, &path, &self.state.metrics).await?;
+                let captured = self.pending_snapshot.lock().await.take();
+                let snapshot = captured
+                    .expect("an image is taken before its upload")
+                    .snapshot;
+                let bytes =
+                    upload_snapshot(snapshot, &self.target, &path, &self.state.metrics).await?;
                 Ok(Outcome::Uploaded(bytes))
             }
             Action::DiscardImage => {
-                self.taken.lock().await.take();
+                self.pending_snapshot.lock().await.take();
                 Ok(Outcome::Done)
             }
-            action => self.access(action).await.map_err(|it| it.to_string()),
+            action => self
+                .execute_on_target(action)
+                .await
+                .map_err(|it| it.to_string()),
         }
     }
 
     /// Executes an action that involves only the target.
-    async fn access(&self, action: Action) -> Result<Outcome, PlaceError> {
-        let (place, cluster) = (&self.place, self.state.cluster.0);
+    async fn execute_on_target(&self, action: Action) -> Result<Outcome, BackupTargetError> {
+        let (target, cluster) = (&self.target, self.state.cluster.0);
         Ok(match action {
-            Action::ReadHeads => Outcome::Heads(place.heads(cluster).await?),
-            Action::List => Outcome::Catalog(place.catalog(Some(cluster)).await?),
-            Action::Read(path) => Outcome::Content(place.read(&path).await?),
-            Action::Probe(path) => Outcome::Exists(place.contains(&path).await?),
+            Action::ReadHeads => Outcome::Heads(target.heads(cluster).await?),
+            Action::List => Outcome::Catalog(target.catalog(Some(cluster)).await?),
+            Action::Read(path) => Outcome::Content(target.read(&path).await?),
+            Action::Probe(path) => Outcome::Exists(target.contains(&path).await?),
             Action::Put(path, content) => {
                 let bytes = content.len() as u64;
-                place.put(&path, content).await?;
+                target.put(&path, content).await?;
                 self.state.metrics.work.backups.bytes.add(bytes);
                 Outcome::Done
             }
             Action::Remove(paths) => {
                 for path in paths {
-                    place.remove(&path).await?;
+                    target.remove(&path).await?;
                 }
                 Outcome::Done
             }

@@ -10,10 +10,10 @@
 //! nor memory: at most one segment waits, and what is in the log meanwhile is read from there later.
 
 mod driver;
-mod images;
-mod log;
 mod observer;
 mod report;
+mod snapshots;
+mod wal;
 
 use std::io;
 use std::sync::Arc;
@@ -25,18 +25,18 @@ use tokio::sync::{Mutex, mpsc, oneshot};
 use tracing::warn;
 
 use self::driver::{Driver, Executor};
-use self::images::Images;
-use self::log::Log;
 use self::observer::Observer;
 use self::report::Reporter;
+use self::snapshots::SnapshotSource;
+use self::wal::WalReader;
 use crate::config::{Backups, Config};
 use crate::event_loop::EventLoop;
 use crate::host;
+use crate::priority::ThreadPriority;
 use crate::queue::Queue;
-use crate::rank::Rank;
 
 /// How long a member that ends waits for its last writes to be backed up.
-const FAREWELL: Duration = Duration::from_secs(3);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The part of that time that may pass before the leadership transfer.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -46,18 +46,18 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct Backup {
     flush: mpsc::Sender<oneshot::Sender<()>>,
     /// The time that the shutdown has already spent on flushing.
-    waited: Duration,
+    flush_time: Duration,
     stop: oneshot::Sender<()>,
-    ended: oneshot::Receiver<()>,
+    exited: oneshot::Receiver<()>,
 }
 
 impl Backup {
     /// Starts it. `event_loop` is that of the calling thread, `copied` is where the log thread puts what it is asked for.
     pub(crate) fn start(
         config: &Config,
-        asked: &Backups,
+        options: &Backups,
         event_loop: &EventLoop,
-        log: Arc<Queue<Work>>,
+        wal_queue: Arc<Queue<Work>>,
         copied: mpsc::UnboundedReceiver<Copied>,
     ) -> io::Result<Self> {
         let state = Arc::clone(event_loop.state());
@@ -67,58 +67,61 @@ impl Backup {
         settings.member = state.member.0;
         settings.writer = host::entropy();
         settings.lease_ttl_min = config.min_lease_ttl();
-        settings.image_interval = asked.image_interval;
-        settings.retention = asked.kept;
+        settings.image_interval = options.image_interval;
+        settings.retention = options.kept;
         let (observer, observations) = Observer::start(event_loop);
         let driver = Driver {
             writer: Writer::new(settings),
             observer,
             observations,
-            reporter: Reporter::new(asked.address.clone(), Arc::clone(&state.metrics)),
+            reporter: Reporter::new(options.address.clone(), Arc::clone(&state.metrics)),
             executor: Arc::new(Executor {
-                place: asked.place.clone(),
+                target: options.place.clone(),
                 state,
-                log: Mutex::new(Log::new(log, copied)),
-                images: Images::serve(event_loop.clone()),
-                taken: Mutex::default(),
+                wal: Mutex::new(WalReader::new(wal_queue, copied)),
+                snapshots: SnapshotSource::serve(event_loop.clone()),
+                pending_snapshot: Mutex::default(),
             }),
         };
         let (flush, flushes) = mpsc::channel(1);
         let (stop, stopped) = oneshot::channel();
-        let (end, ended) = oneshot::channel();
+        let (exit, exited) = oneshot::channel();
         let run = move || async move {
             driver.run(flushes, stopped).await;
             // Nobody may wait for it.
-            let _ = end.send(());
+            let _ = exit.send(());
         };
-        host::Runtime::new()?.start("backup", Rank::Background, run)?;
+        host::Runtime::new()?.start("backup", ThreadPriority::Background, run)?;
         Ok(Self {
             flush,
-            waited: Duration::ZERO,
+            flush_time: Duration::ZERO,
             stop,
-            ended,
+            exited,
         })
     }
 
     /// Uploads all applied entries. A leader does so before it transfers leadership at shutdown,
     /// because its successor may be shutting down too.
     pub(crate) async fn flush(&mut self) {
-        let began = Instant::now();
+        let start = Instant::now();
         let (flushed, done) = oneshot::channel();
         if self.flush.try_send(flushed).is_ok()
             && tokio::time::timeout(FLUSH_TIMEOUT, done).await.is_err()
         {
             warn!("timed out flushing the backup; the next leader must upload the latest writes");
         }
-        self.waited += began.elapsed();
+        self.flush_time += start.elapsed();
     }
 
     /// Has it write what there is, and waits for that, but not for a place that does not answer.
     pub(crate) async fn close(self) {
         let _ = self.stop.send(());
-        if tokio::time::timeout(FAREWELL.saturating_sub(self.waited), self.ended)
-            .await
-            .is_err()
+        if tokio::time::timeout(
+            SHUTDOWN_TIMEOUT.saturating_sub(self.flush_time),
+            self.exited,
+        )
+        .await
+        .is_err()
         {
             warn!(
                 "timed out waiting for the backup target at shutdown; the latest writes may not be \

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quorate_backup::{Moment, Now, Observation};
+use quorate_backup::{ClockReading, Moment, Observation};
 use quorate_core::boundary::Request;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
@@ -64,20 +64,21 @@ impl Observer {
     }
 
     /// Reads the status. `confirmed` is the start of a linearizable read that has just succeeded.
-    pub(super) fn observe(&self, confirmed: Option<Now>) -> Observation {
-        let mut seen = Observation::default();
-        seen.before = confirmed.unwrap_or_else(|| self.now());
-        seen.is_confirmed = confirmed.is_some();
+    pub(super) fn observe(&self, confirmed: Option<ClockReading>) -> Observation {
+        let mut observation = Observation::default();
+        observation.before = confirmed.unwrap_or_else(|| self.now());
+        observation.is_confirmed = confirmed.is_some();
         let status = self.state.status();
-        seen.after = self.now();
-        seen.leader_term = (status.leader == Some(self.state.member)).then_some(status.term.0);
-        seen.applied = status.applied.0;
-        seen.revision = status.revision.0;
-        seen
+        observation.after = self.now();
+        observation.leader_term =
+            (status.leader == Some(self.state.member)).then_some(status.term.0);
+        observation.applied = status.applied.0;
+        observation.revision = status.revision.0;
+        observation
     }
 
-    pub(super) fn now(&self) -> Now {
-        Now::new(Moment::now(), self.origin.elapsed())
+    pub(super) fn now(&self) -> ClockReading {
+        ClockReading::new(Moment::now(), self.origin.elapsed())
     }
 
     /// Converts a monotonic time of [`Observer::now`].

@@ -15,7 +15,7 @@ const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub(super) struct Reporter {
     /// `--backup-dir`.
-    place: String,
+    target: String,
     metrics: Arc<Metrics>,
     failing_since: Option<Instant>,
     /// The failures that were logged within the last [`REPEAT_INTERVAL`].
@@ -23,9 +23,9 @@ pub(super) struct Reporter {
 }
 
 impl Reporter {
-    pub(super) fn new(place: String, metrics: Arc<Metrics>) -> Self {
+    pub(super) fn new(target: String, metrics: Arc<Metrics>) -> Self {
         Self {
-            place,
+            target,
             metrics,
             failing_since: None,
             logged: Vec::new(),
@@ -34,7 +34,8 @@ impl Reporter {
 
     pub(super) fn report(&mut self, writer: &mut Writer, observer: &Observer) {
         let metrics = &self.metrics.work.backups;
-        metrics.set_behind(writer.behind_since().map(|since| observer.instant(since)));
+        metrics
+            .set_oldest_pending_write(writer.behind_since().map(|since| observer.instant(since)));
         metrics.conflict.set(writer.has_conflict().into());
         for notice in writer.take_notices() {
             self.on_notice(notice);
@@ -42,7 +43,7 @@ impl Reporter {
     }
 
     fn on_notice(&mut self, notice: Notice) {
-        let (metrics, place) = (&self.metrics.work.backups, &self.place);
+        let (metrics, place) = (&self.metrics.work.backups, &self.target);
         match notice {
             Notice::Started(timeline, entry) => info!(
                 timeline,
@@ -100,7 +101,7 @@ impl Reporter {
         let cause = error.rsplit(": ").next().unwrap_or_default();
         if self.logged.iter().all(|(known, _)| known != cause) {
             self.logged.push((cause.to_owned(), Instant::now()));
-            let place = &self.place;
+            let place = &self.target;
             warn!(place, error, "cannot write to the backup target; retrying");
         }
     }

@@ -19,7 +19,7 @@ use crate::config::{Discovery, parse_cluster};
 
 const REGISTRY: &str = "/_etcd/registry";
 /// A pause doubles so many times.
-const DOUBLINGS_MAX: u32 = 8;
+const BACKOFF_EXPONENT_MAX: u32 = 8;
 
 /// Why there is no cluster for this member.
 #[derive(Debug, thiserror::Error)]
@@ -52,30 +52,30 @@ pub enum DiscoveryError {
 pub(super) async fn join(
     discovery: &Discovery,
     member: MemberId,
-    own_entry: &str,
+    local_entry: &str,
 ) -> Result<String, DiscoveryError> {
     info!("Bootstrapping cluster using v3 discovery.");
     let registry = Registry {
         client: connect(discovery).await?,
         prefix: format!("{REGISTRY}/{}", discovery.token),
-        own: format!("{:x}", member.0),
+        member_id: format!("{:x}", member.0),
     };
-    registry.look().await?;
-    registry.register(own_entry).await;
+    registry.fetch_state().await?;
+    registry.register(local_entry).await;
     loop {
-        let seen = registry.look().await?;
-        if seen.entries.len() >= seen.size {
-            let cluster = seen.entries[..seen.size].join(",");
+        let state = registry.fetch_state().await?;
+        if state.entries.len() >= state.size {
+            let cluster = state.entries[..state.size].join(",");
             parse_cluster(&cluster).map_err(|_| DiscoveryError::InvalidUrl)?;
             info!(cluster, "discovery joined cluster successfully");
             return Ok(cluster);
         }
         info!(
-            "clusterSize" = seen.size,
-            "found-peers" = seen.entries.len(),
+            "clusterSize" = state.size,
+            "found-peers" = state.entries.len(),
             "waiting for peers from discovery service"
         );
-        registry.wait(seen.revision + 1).await;
+        registry.wait_for_change(state.revision + 1).await;
     }
 }
 
@@ -113,12 +113,12 @@ struct Registry {
     client: Client,
     prefix: String,
     /// The last part of the own key.
-    own: String,
+    member_id: String,
 }
 
 /// What was written there at one revision.
 #[derive(Debug, PartialEq, Eq)]
-struct Seen {
+struct RegistryState {
     size: usize,
     /// The members' entries, oldest first.
     entries: Vec<String>,
@@ -126,27 +126,27 @@ struct Seen {
 }
 
 impl Registry {
-    fn members(&self) -> String {
+    fn members_prefix(&self) -> String {
         format!("{}/members/", self.prefix)
     }
 
     fn own_key(&self) -> String {
-        format!("{}{}", self.members(), self.own)
+        format!("{}{}", self.members_prefix(), self.member_id)
     }
 
     /// Reads until there is an answer.
-    async fn look(&self) -> Result<Seen, DiscoveryError> {
+    async fn fetch_state(&self) -> Result<RegistryState, DiscoveryError> {
         let size_key = format!("{}/_config/size", self.prefix);
         let size = self.read(size_key, Vec::new()).await;
         let [size] = &size.kvs[..] else {
             return Err(DiscoveryError::SizeNotFound);
         };
         let size = parse_size(&size.value).ok_or(DiscoveryError::BadSize)?;
-        let first = self.members();
-        let mut end = first.clone().into_bytes();
+        let prefix = self.members_prefix();
+        let mut end = prefix.clone().into_bytes();
         *end.last_mut().expect("it ends with a slash") += 1;
-        let read = self.read(first, end).await;
-        seen(size, &read, &self.own_key())
+        let response = self.read(prefix, end).await;
+        parse_registry(size, &response, &self.own_key())
     }
 
     async fn read(&self, key: String, range_end: Vec<u8>) -> pb::RangeResponse {
@@ -155,7 +155,7 @@ impl Registry {
             range_end: range_end.into(),
             ..pb::RangeRequest::default()
         };
-        until_answered("cluster status check", async || {
+        retry_with_backoff("cluster status check", async || {
             self.client.range(request.clone()).await
         })
         .await
@@ -168,7 +168,7 @@ impl Registry {
             ..pb::PutRequest::default()
         };
         // Writing it twice does no harm: what counts is when it was created.
-        until_answered("register member itself", async || {
+        retry_with_backoff("register member itself", async || {
             self.client.put(request.clone()).await
         })
         .await;
@@ -180,13 +180,13 @@ impl Registry {
     }
 
     /// Until something may have changed since before `revision`.
-    async fn wait(&self, revision: i64) {
-        let first = self.members();
-        let mut end = first.clone().into_bytes();
+    async fn wait_for_change(&self, revision: i64) {
+        let prefix = self.members_prefix();
+        let mut end = prefix.clone().into_bytes();
         *end.last_mut().expect("it ends with a slash") += 1;
         let mut watches = self.client.watches();
         let request = pb::WatchCreateRequest {
-            key: first.into(),
+            key: prefix.into(),
             range_end: end.into(),
             start_revision: revision,
             ..pb::WatchCreateRequest::default()
@@ -198,7 +198,7 @@ impl Registry {
                 Ok(_) => return,
                 Err(error) => {
                     warn!(%error, "failed to watch the discovery service");
-                    return pause(0).await;
+                    return backoff(0).await;
                 }
             }
         }
@@ -206,22 +206,25 @@ impl Registry {
 }
 
 /// Repeats a request for as long as the other cluster has no answer.
-async fn until_answered<T>(reason: &str, attempt: impl AsyncFn() -> Result<T, ClientError>) -> T {
+async fn retry_with_backoff<T>(
+    reason: &str,
+    attempt: impl AsyncFn() -> Result<T, ClientError>,
+) -> T {
     let mut retries = 0;
     loop {
         match attempt().await {
-            Ok(answer) => return answer,
+            Ok(response) => return response,
             Err(error) => {
                 retries += 1;
                 warn!(reason, %error, "retry connecting to discovery service");
-                pause(retries).await;
+                backoff(retries).await;
             }
         }
     }
 }
 
-async fn pause(retries: u32) {
-    tokio::time::sleep(Duration::from_secs(1 << retries.min(DOUBLINGS_MAX))).await;
+async fn backoff(retries: u32) {
+    tokio::time::sleep(Duration::from_secs(1 << retries.min(BACKOFF_EXPONENT_MAX))).await;
 }
 
 fn parse_size(value: &[u8]) -> Option<usize> {
@@ -230,25 +233,31 @@ fn parse_size(value: &[u8]) -> Option<usize> {
 }
 
 /// What a range of the members says, to the one with this key.
-fn seen(size: usize, read: &pb::RangeResponse, own_key: &str) -> Result<Seen, DiscoveryError> {
-    let mut known: Vec<_> = read.kvs.iter().filter_map(entry_of).collect();
-    known.sort_unstable_by_key(|(created, ..)| *created);
-    let is_among_first = known
+fn parse_registry(
+    size: usize,
+    response: &pb::RangeResponse,
+    own_key: &str,
+) -> Result<RegistryState, DiscoveryError> {
+    let mut registrations: Vec<_> = response.kvs.iter().filter_map(parse_registration).collect();
+    registrations.sort_unstable_by_key(|(created, ..)| *created);
+    let is_among_first = registrations
         .iter()
         .take(size)
         .any(|(_, key, _)| *key == own_key.as_bytes());
-    if known.len() >= size && !is_among_first {
+    if registrations.len() >= size && !is_among_first {
         return Err(DiscoveryError::Full);
     }
-    Ok(Seen {
+    Ok(RegistryState {
         size,
-        entries: known.into_iter().map(|(.., entry)| entry).collect(),
-        revision: read.header.as_ref().map_or(0, |header| header.revision),
+        entries: registrations.into_iter().map(|(.., entry)| entry).collect(),
+        revision: response.header.as_ref().map_or(0, |header| header.revision),
     })
 }
 
 /// When a member has registered itself, under which key, and as what; what is no such thing is passed over.
-fn entry_of(registered: &quorate_proto::mvccpb::KeyValue) -> Option<(i64, &[u8], String)> {
+fn parse_registration(
+    registered: &quorate_proto::mvccpb::KeyValue,
+) -> Option<(i64, &[u8], String)> {
     let entry = String::from_utf8_lossy(&registered.value).trim().to_owned();
     if !entry.contains('=') {
         let key = String::from_utf8_lossy(&registered.key);
@@ -286,18 +295,18 @@ mod tests {
     }
 
     #[test]
-    fn who_came_first_makes_the_cluster_and_who_comes_later_finds_it_full() {
-        let read = registered(&[("a", "m1=u1", 5), ("b", " m2=u2\n", 3), ("c", "junk", 2)]);
-        let entries = |size, own| seen(size, &read, own).map(|seen| seen.entries);
+    fn earliest_registrations_form_the_cluster_and_later_ones_are_rejected() {
+        let response = registered(&[("a", "m1=u1", 5), ("b", " m2=u2\n", 3), ("c", "junk", 2)]);
+        let entries = |size, own| parse_registry(size, &response, own).map(|state| state.entries);
         assert_eq!(entries(2, "a").unwrap(), ["m2=u2", "m1=u1"]);
         assert_eq!(entries(3, "new").unwrap().len(), 2, "there is room");
         assert!(matches!(entries(2, "new"), Err(DiscoveryError::Full)));
         assert!(matches!(entries(1, "a"), Err(DiscoveryError::Full)));
-        assert_eq!(seen(1, &read, "b").unwrap().revision, 9);
+        assert_eq!(parse_registry(1, &response, "b").unwrap().revision, 9);
     }
 
     #[test]
-    fn a_size_is_a_number_above_zero() {
+    fn cluster_size_must_be_a_positive_integer() {
         assert_eq!(parse_size(b"3"), Some(3));
         for bad in [&b"0"[..], b"-1", b"", b"three", b" 3", b"\xff"] {
             assert_eq!(parse_size(bad), None, "{bad:?}");

@@ -5,14 +5,14 @@
 use futures_util::future::join_all;
 use quorate_core::disk::Disk;
 use quorate_core::node::Recovered;
-use quorate_core::replica::Vacant;
+use quorate_core::replica::EmptyDisk;
 use quorate_core::types::{ClusterId, MemberId};
 use quorate_core::wal::Metadata;
-use quorate_net::peer::{Endpoint, PeerClient, Wire};
+use quorate_net::peer::{Endpoint, PeerClient, TransportConfig};
 use quorate_proto::etcdserverpb as pb;
 use tracing::{info, warn};
 
-use super::{Beginning, BootstrapError, lease_config};
+use super::{BootstrapError, BootstrapState, lease_config};
 use crate::config::{Config, ETCD_VERSION, Url, resolve};
 
 /// The versions of clusters that this member can be part of: from this to its own.
@@ -21,9 +21,9 @@ const CLUSTER_VERSION_MIN: (u64, u64) = (3, 0);
 /// Makes the member that the running cluster says this one is.
 pub(super) async fn join<D: Disk + Clone>(
     config: &Config,
-    wire: &Wire,
-    vacant: Vacant<D>,
-) -> Result<Beginning<D>, BootstrapError> {
+    wire: &TransportConfig,
+    vacant: EmptyDisk<D>,
+) -> Result<BootstrapState<D>, BootstrapError> {
     let listed = config.check_join()?;
     let client = PeerClient::new(wire);
     let others = listed.iter().filter(|(name, _)| **name != config.name);
@@ -36,7 +36,7 @@ pub(super) async fn join<D: Disk + Clone>(
         .iter()
         .map(|(name, urls)| (name.as_str(), urls.as_slice()))
         .collect();
-    let member = own_id(&listed, &config.name, &running)?;
+    let member = find_local_id(&listed, &config.name, &running)?;
     check_versions(&client, &running, member).await?;
     let metadata = Metadata { member, cluster };
     info!(
@@ -46,7 +46,7 @@ pub(super) async fn join<D: Disk + Clone>(
     );
     let replica = vacant.begin(metadata)?;
     let recovered = Recovered::joining(lease_config(config));
-    Ok(Beginning::new(recovered, replica))
+    Ok(BootstrapState::new(recovered, replica))
 }
 
 /// What the first of them says that answers.
@@ -65,41 +65,43 @@ async fn running_members(
 }
 
 /// Each listed member must be a running one, known by its peer URLs, and none may be left over.
-fn own_id(
+fn find_local_id(
     listed: &[(&str, &[Url])],
-    own: &str,
+    local: &str,
     running: &[pb::Member],
 ) -> Result<MemberId, BootstrapError> {
-    let refuse = |reason: String| {
+    let mismatch = |reason: String| {
         let urls = running.iter().map(|member| member.peer_urls.join(","));
         let running = urls.collect::<Vec<_>>().join(" ");
         BootstrapError::OtherMembers { running, reason }
     };
     if listed.len() != running.len() {
-        return Err(refuse("member count is unequal".to_owned()));
+        return Err(mismatch("member count is unequal".to_owned()));
     }
-    let mut left: Vec<&pb::Member> = running.iter().collect();
+    let mut unmatched: Vec<&pb::Member> = running.iter().collect();
     let mut found = None;
     for (name, urls) in listed {
-        let place = left.iter().position(|member| is_same(urls, member));
-        let Some(place) = place else {
+        let index = unmatched
+            .iter()
+            .position(|member| has_peer_urls(urls, member));
+        let Some(index) = index else {
             let urls = urls.iter().map(ToString::to_string).collect::<Vec<_>>();
             let reason = format!(
                 "unmatched member while checking PeerURLs ({})",
                 urls.join(",")
             );
-            return Err(refuse(reason));
+            return Err(mismatch(reason));
         };
-        let member = left.swap_remove(place);
-        if *name == own {
+        let member = unmatched.swap_remove(index);
+        if *name == local {
             found = Some(MemberId(member.id));
         }
     }
-    found.ok_or_else(|| refuse("this member is not in the cluster's member list".to_owned()))
+    found.ok_or_else(|| mismatch("this member is not in the cluster's member list".to_owned()))
 }
 
 /// Whether these are the member's peer URLs, by text or by address.
-fn is_same(urls: &[Url], member: &pb::Member) -> bool {
+fn has_peer_urls(urls: &[Url], member: &pb::Member) -> bool {
     let theirs = member.peer_urls.iter().map(|url| Url::parse(url));
     let Ok(theirs) = theirs.collect::<Result<Vec<_>, _>>() else {
         return false;
@@ -112,28 +114,28 @@ fn is_same(urls: &[Url], member: &pb::Member) -> bool {
     if texts(urls) == texts(&theirs) {
         return true;
     }
-    let places = |urls: &[Url]| {
-        let places = urls.iter().map(|url| {
+    let resolved = |urls: &[Url]| {
+        let resolved = urls.iter().map(|url| {
             let mut addresses = resolve(url).ok()?;
             addresses.sort_unstable();
             Some((url.scheme.as_str(), addresses))
         });
-        let mut places = places.collect::<Option<Vec<_>>>()?;
-        places.sort_unstable();
-        Some(places)
+        let mut resolved = resolved.collect::<Option<Vec<_>>>()?;
+        resolved.sort_unstable();
+        Some(resolved)
     };
-    let ours = places(urls);
-    ours.is_some() && ours == places(&theirs)
+    let ours = resolved(urls);
+    ours.is_some() && ours == resolved(&theirs)
 }
 
 /// At least one member must say what it runs, and every cluster version that is known must be one that we can be part of.
 async fn check_versions(
     client: &PeerClient,
     running: &[pb::Member],
-    own: MemberId,
+    local: MemberId,
 ) -> Result<(), BootstrapError> {
-    let others = running.iter().filter(|member| member.id != own.0);
-    let asked = others.map(|member| async move {
+    let others = running.iter().filter(|member| member.id != local.0);
+    let requests = others.map(|member| async move {
         for endpoint in member
             .peer_urls
             .iter()
@@ -145,14 +147,18 @@ async fn check_versions(
         }
         None
     });
-    let known: Vec<_> = join_all(asked).await.into_iter().flatten().collect();
-    let fits = |cluster: &str| {
+    let known: Vec<_> = join_all(requests).await.into_iter().flatten().collect();
+    let is_compatible = |cluster: &str| {
         let version = major_minor(cluster);
         version.is_none_or(|version| {
             Some(version) <= major_minor(ETCD_VERSION) && version >= CLUSTER_VERSION_MIN
         })
     };
-    if known.is_empty() || !known.iter().all(|versions| fits(&versions.cluster)) {
+    if known.is_empty()
+        || !known
+            .iter()
+            .all(|versions| is_compatible(&versions.cluster))
+    {
         return Err(BootstrapError::Incompatible);
     }
     Ok(())
@@ -180,17 +186,19 @@ mod tests {
     }
 
     #[test]
-    fn a_joining_member_is_the_one_with_its_urls() {
+    fn joining_member_is_identified_by_its_peer_urls() {
         let a = Url::parse_list("http://127.0.0.1:1").unwrap();
         let b = Url::parse_list("http://127.0.0.1:2").unwrap();
         let listed: [(&str, &[Url]); 2] = [("a", &a), ("b", &b)];
         let known = running(&[(7, "http://127.0.0.1:2"), (8, "http://127.0.0.1:1")]);
-        assert_eq!(own_id(&listed, "b", &known).unwrap(), MemberId(7));
-        let error = own_id(&listed, "b", &known[..1]).unwrap_err().to_string();
+        assert_eq!(find_local_id(&listed, "b", &known).unwrap(), MemberId(7));
+        let error = find_local_id(&listed, "b", &known[..1])
+            .unwrap_err()
+            .to_string();
         assert!(error.ends_with(": member count is unequal"), "{error}");
         let moved = running(&[(7, "http://127.0.0.1:3"), (8, "http://127.0.0.1:1")]);
-        let error = own_id(&listed, "b", &moved).unwrap_err().to_string();
-        let words = "unmatched member while checking PeerURLs (http://127.0.0.1:2)";
-        assert!(error.ends_with(words), "{error}");
+        let error = find_local_id(&listed, "b", &moved).unwrap_err().to_string();
+        let expected = "unmatched member while checking PeerURLs (http://127.0.0.1:2)";
+        assert!(error.ends_with(expected), "{error}");
     }
 }

@@ -14,10 +14,10 @@
 //! It never starts from nothing in silence: whatever cannot be read, or is not what it should be, is an error that
 //! names it, and nothing on the disk is changed by then.
 
-#[cfg(not(madsim))]
-mod ahead;
 mod discovery;
 mod join;
+#[cfg(not(madsim))]
+mod prefetch;
 #[cfg(not(madsim))]
 mod srv;
 
@@ -31,46 +31,49 @@ use quorate_core::checkpoint::MemberRecord;
 use quorate_core::disk::{Disk, DiskError};
 use quorate_core::lease;
 use quorate_core::node::{RecoverError, Recovered};
-use quorate_core::replica::{self, Found, OpenError, Opened, ReadAhead, Replica, Vacant, Work};
+use quorate_core::replica::{
+    self, EmptyDisk, ExistingData, OpenError, Opened, PreloadedCheckpoint, Replica, Work,
+};
 use quorate_core::types::MemberId;
 use quorate_core::wal::{self, Metadata, WalError};
-use quorate_net::peer::{Endpoint, PeerClient, Wire};
+use quorate_net::peer::{Endpoint, PeerClient, TransportConfig};
 use tokio::time::timeout;
 use tracing::{info, warn};
 
 pub(crate) use discovery::DiscoveryError;
 #[cfg(not(madsim))]
-pub(crate) use srv::unless_named;
+pub(crate) use srv::discover_by_srv;
 
 use crate::config::{Config, ConfigError, parse_cluster};
 use crate::host::{self, SharedDisk};
 use crate::log::lines;
-use crate::vitals::{Phase, Start};
+use crate::vitals::{Phase, StartupProgress};
 
 /// How long running members may take to list the members that they know; etcd's patience.
-const KNOWN_PATIENCE: Duration = Duration::from_secs(1);
+const MEMBER_LIST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Enough top-level v2 keys to recognize their owner, without flooding the log.
 const V2_KEYS_LOGGED: usize = 20;
 
 /// The start of a member's life in this process.
-pub(crate) struct Beginning<D: Disk> {
+pub(crate) struct BootstrapState<D: Disk> {
     /// What the node begins with.
     pub(crate) recovered: Recovered,
     /// Its log and images, ready for more.
     pub(crate) replica: Replica<D>,
     /// Where the ids of its requests begin.
-    pub(crate) ids_begin_ms: u64,
+    pub(crate) request_ids_start_ms: u64,
 }
 
-impl<D: Disk> Beginning<D> {
+impl<D: Disk> BootstrapState<D> {
     fn new(recovered: Recovered, replica: Replica<D>) -> Self {
         let member = replica.metadata().member;
-        let ids_begin_ms = recovered.request_ids_begin_ms(member, unix_ms(), host::entropy());
+        let request_ids_start_ms =
+            recovered.request_ids_begin_ms(member, unix_ms(), host::entropy());
         Self {
             recovered,
             replica,
-            ids_begin_ms,
+            request_ids_start_ms,
         }
     }
 }
@@ -130,16 +133,16 @@ pub enum BootstrapError {
 }
 
 /// Opens what is there, or founds what is not.
-pub(crate) async fn begin<D: SharedDisk>(
+pub(crate) async fn open_or_create<D: SharedDisk>(
     config: &Config,
-    wire: &Wire,
+    wire: &TransportConfig,
     disk: D,
     log: wal::Options,
-    start: &Start,
-) -> Result<Beginning<D>, BootstrapError> {
+    start: &StartupProgress,
+) -> Result<BootstrapState<D>, BootstrapError> {
     start.enter(Phase::Log);
     #[cfg(not(madsim))]
-    let ahead = ahead::read(disk.clone(), lease_config(config));
+    let prefetched = prefetch::spawn(disk.clone(), lease_config(config));
     let opened = replica::open(disk, log)?;
     start.enter(match opened {
         Opened::Ready(_) => Phase::Checkpoint,
@@ -149,28 +152,28 @@ pub(crate) async fn begin<D: SharedDisk>(
         Opened::Empty(vacant) if config.joins_existing_cluster => {
             join::join(config, wire, vacant).await
         }
-        Opened::Empty(vacant) => found(config, wire, vacant).await,
-        Opened::Begun(found) => {
-            tell(config, &found);
-            begin_again(config, found).await
+        Opened::Empty(vacant) => create_cluster(config, wire, vacant).await,
+        Opened::Begun(existing) => {
+            log_recovery(config, &existing);
+            resume_bootstrap(config, existing).await
         }
-        Opened::Ready(found) => {
-            tell(config, &found);
-            let member = found.replica.metadata().member;
-            let log = &found.log;
-            let ids_begin_ms = log.request_ids_begin_ms(member, unix_ms(), host::entropy());
+        Opened::Ready(existing) => {
+            log_recovery(config, &existing);
+            let member = existing.replica.metadata().member;
+            let log = &existing.log;
+            let request_ids_start_ms = log.request_ids_begin_ms(member, unix_ms(), host::entropy());
             #[cfg(not(madsim))]
-            let ahead = ahead.join().expect("a panic ends the process");
+            let prefetched = prefetched.join().expect("a panic ends the process");
             #[cfg(madsim)]
-            let ahead = None;
-            restart(config, found, ahead, ids_begin_ms)
+            let prefetched = None;
+            restart(config, existing, prefetched, request_ids_start_ms)
         }
     }
 }
 
 /// Says what was found.
-fn tell<D: Disk>(config: &Config, found: &Found<D>) {
-    if let Some(repair) = &found.repair {
+fn log_recovery<D: Disk>(config: &Config, existing: &ExistingData<D>) {
+    if let Some(repair) = &existing.repair {
         warn!(
             path = repair.path,
             offset = repair.offset,
@@ -181,10 +184,13 @@ fn tell<D: Disk>(config: &Config, found: &Found<D>) {
         );
     }
     info!(
-        entries = found.log.entries.len(),
-        snapshot = found.log.snapshot_index.0,
-        commit = found.log.hard_state.commit,
-        image_bytes = found.image.as_ref().map_or(0, |image| image.bytes().len()),
+        entries = existing.log.entries.len(),
+        snapshot = existing.log.snapshot_index.0,
+        commit = existing.log.hard_state.commit,
+        image_bytes = existing
+            .image
+            .as_ref()
+            .map_or(0, |image| image.bytes().len()),
         "recovering from the WAL"
     );
     if config.discovery.is_some() {
@@ -193,17 +199,17 @@ fn tell<D: Disk>(config: &Config, found: &Found<D>) {
 }
 
 /// Goes on with a log that was begun, and holds nothing.
-async fn begin_again<D: Disk>(
+async fn resume_bootstrap<D: Disk>(
     config: &Config,
-    begun: Found<D>,
-) -> Result<Beginning<D>, BootstrapError> {
-    let replica = begun.replica;
+    existing: ExistingData<D>,
+) -> Result<BootstrapState<D>, BootstrapError> {
+    let replica = existing.replica;
     let recovered = if config.joins_existing_cluster {
         info!("the previous attempt to join the cluster received no data; joining again");
         Recovered::joining(lease_config(config))
     } else {
-        let (members, own) = founders(config).await?;
-        if own != replica.metadata() {
+        let (members, local) = initial_members(config).await?;
+        if local != replica.metadata() {
             return Err(BootstrapError::BegunForAnother);
         }
         warn!(
@@ -212,18 +218,18 @@ async fn begin_again<D: Disk>(
         );
         Recovered::fresh(&members, lease_config(config))
     };
-    Ok(Beginning::new(recovered, replica))
+    Ok(BootstrapState::new(recovered, replica))
 }
 
 fn restart<D: Disk>(
     config: &Config,
-    found: Found<D>,
-    ahead: Option<ReadAhead>,
-    ids_begin_ms: u64,
-) -> Result<Beginning<D>, BootstrapError> {
-    let (mut recovered, mut replica) = match ahead {
-        Some(ahead) => found.recover_after(ahead)?,
-        None => found.recover(lease_config(config))?,
+    existing: ExistingData<D>,
+    prefetched: Option<PreloadedCheckpoint>,
+    request_ids_start_ms: u64,
+) -> Result<BootstrapState<D>, BootstrapError> {
+    let (mut recovered, mut replica) = match prefetched {
+        Some(prefetched) => existing.recover_preloaded(prefetched)?,
+        None => existing.recover(lease_config(config))?,
     };
     if let Some(reconciliation) = recovered.reconciliation() {
         log_reconciliation(reconciliation);
@@ -236,10 +242,10 @@ fn restart<D: Disk>(
         append_durably(&mut replica, writes)?;
         warn!("member/snap/db is ahead of the WAL; the Raft log now continues from that file");
     }
-    Ok(Beginning {
+    Ok(BootstrapState {
         recovered,
         replica,
-        ids_begin_ms,
+        request_ids_start_ms,
     })
 }
 
@@ -249,10 +255,10 @@ fn force_new_cluster<D: Disk>(
     recovered: &mut Recovered,
     replica: &mut Replica<D>,
 ) -> Result<(), BootstrapError> {
-    let own = replica.metadata();
-    let mut forced = recovered.force_new_cluster(own.member, config.max_learners)?;
+    let local = replica.metadata();
+    let mut forced = recovered.force_new_cluster(local.member, config.max_learners)?;
     append_durably(replica, std::mem::take(&mut forced.writes))?;
-    lines::forcing_new_cluster(own, &forced);
+    lines::forcing_new_cluster(local, &forced);
     Ok(())
 }
 
@@ -283,33 +289,34 @@ pub(crate) fn log_reconciliation(reconciliation: &Reconciliation) {
     }
 }
 
-async fn found<D: Disk + Clone>(
+async fn create_cluster<D: Disk + Clone>(
     config: &Config,
-    wire: &Wire,
-    vacant: Vacant<D>,
-) -> Result<Beginning<D>, BootstrapError> {
-    let (members, metadata) = founders(config).await?;
-    if is_known(wire, &members, metadata.member).await {
+    wire: &TransportConfig,
+    vacant: EmptyDisk<D>,
+) -> Result<BootstrapState<D>, BootstrapError> {
+    let (members, metadata) = initial_members(config).await?;
+    if is_already_bootstrapped(wire, &members, metadata.member).await {
         return Err(BootstrapError::AlreadyBootstrapped(metadata.member));
     }
     let replica = vacant.begin(metadata)?;
     let recovered = Recovered::fresh(&members, lease_config(config));
-    Ok(Beginning::new(recovered, replica))
+    Ok(BootstrapState::new(recovered, replica))
 }
 
 /// The first members, and which of them this is: the flags name them, or they find each other.
-async fn founders(config: &Config) -> Result<(Vec<MemberRecord>, Metadata), BootstrapError> {
+async fn initial_members(config: &Config) -> Result<(Vec<MemberRecord>, Metadata), BootstrapError> {
     #[cfg(not(madsim))]
-    let named = unless_named(config).await?;
+    let from_dns = discover_by_srv(config).await?;
     #[cfg(not(madsim))]
-    let config = named.as_ref().unwrap_or(config);
-    let (members, metadata) = config.founders()?;
-    let own = metadata.member;
+    let config = from_dns.as_ref().unwrap_or(config);
+    let (members, metadata) = config.initial_members()?;
+    let local = metadata.member;
     let Some(discovery) = &config.discovery else {
         return Ok((members, metadata));
     };
-    let found = discovery::join(discovery, own, &config.own_entry()).await;
-    let initial_cluster = found.inspect_err(|error| lines::discovery_failed(discovery, error))?;
+    let discovered = discovery::join(discovery, local, &config.initial_cluster_entry()).await;
+    let initial_cluster =
+        discovered.inspect_err(|error| lines::discovery_failed(discovery, error))?;
     let urls = parse_cluster(&initial_cluster).map_err(|_| DiscoveryError::InvalidUrl)?;
     let mut seen = BTreeSet::new();
     if !urls
@@ -319,30 +326,34 @@ async fn founders(config: &Config) -> Result<(Vec<MemberRecord>, Metadata), Boot
     {
         return Err(BootstrapError::DiscoveredTwice(initial_cluster));
     }
-    let found = Config {
+    let discovered = Config {
         initial_cluster,
         ..config.clone()
     };
-    Ok(found.founders()?)
+    Ok(discovered.initial_members()?)
 }
 
 /// Whether a running member says that this one has been running before: then it has voted, and must not begin anew.
-async fn is_known(wire: &Wire, members: &[MemberRecord], own: MemberId) -> bool {
+async fn is_already_bootstrapped(
+    wire: &TransportConfig,
+    members: &[MemberRecord],
+    local: MemberId,
+) -> bool {
     let client = PeerClient::new(wire);
-    let others = members.iter().filter(|member| member.id != own);
+    let others = members.iter().filter(|member| member.id != local);
     let endpoints: Vec<_> = others
         .flat_map(|member| &member.peer_urls)
         .filter_map(|url| Endpoint::parse(url).ok())
         .collect();
     // Members that start together have bound their ports and do not answer yet: none of them is known then.
-    let asked = endpoints
+    let requests = endpoints
         .iter()
-        .map(|endpoint| timeout(KNOWN_PATIENCE, client.members(endpoint)));
-    let answers = join_all(asked).await;
-    answers.into_iter().flatten().flatten().any(|(_, known)| {
+        .map(|endpoint| timeout(MEMBER_LIST_TIMEOUT, client.members(endpoint)));
+    let responses = join_all(requests).await;
+    responses.into_iter().flatten().flatten().any(|(_, known)| {
         known
             .iter()
-            .any(|member| member.id == own.0 && !member.client_urls.is_empty())
+            .any(|member| member.id == local.0 && !member.client_urls.is_empty())
     })
 }
 

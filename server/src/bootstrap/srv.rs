@@ -10,87 +10,87 @@
 
 use std::net::SocketAddr;
 
-use quorate_net::srv::{Directory, service_name};
+use quorate_net::srv::{SrvResolver, service_name};
 use tracing::{info, warn};
 
 use super::BootstrapError;
-use crate::config::{ByDns, Config, Url, parse_cluster, texts};
+use crate::config::{Config, SrvDiscovery, Url, parse_cluster, texts};
 
 /// The configuration with the members that DNS names, if it is to be asked and has not been asked yet.
-pub(crate) async fn unless_named(config: &Config) -> Result<Option<Config>, BootstrapError> {
+pub(crate) async fn discover_by_srv(config: &Config) -> Result<Option<Config>, BootstrapError> {
     match &config.by_dns {
         Some(by_dns) if config.initial_cluster.is_empty() => {
-            let named = named_by_dns(config, by_dns, &Directory::system()).await?;
-            Ok(Some(named))
+            let resolved = resolve_initial_cluster(config, by_dns, &SrvResolver::system()).await?;
+            Ok(Some(resolved))
         }
         _ => Ok(None),
     }
 }
 
 /// A member that finds its cluster in DNS, as if its flags had named it.
-async fn named_by_dns(
+async fn resolve_initial_cluster(
     config: &Config,
-    by_dns: &ByDns,
-    directory: &Directory,
+    by_dns: &SrvDiscovery,
+    resolver: &SrvResolver,
 ) -> Result<Config, BootstrapError> {
-    let found = find(config, by_dns, directory).await;
-    if !found.errors.is_empty() {
-        let error = found.errors.join("\n");
+    let discover = find(config, by_dns, resolver).await;
+    if !discover.errors.is_empty() {
+        let error = discover.errors.join("\n");
         warn!(error, "failed to resolve during SRV discovery");
-        if found.entries.is_empty() {
+        if discover.entries.is_empty() {
             return Err(BootstrapError::Dns(error));
         }
     }
-    for node in &found.entries {
+    for node in &discover.entries {
         info!(node, "got bootstrap from DNS for etcd-server");
     }
-    let initial_cluster = found.entries.join(",");
+    let initial_cluster = discover.entries.join(",");
     let is_listed = parse_cluster(&initial_cluster)
         .is_ok_and(|members| members.contains_key(config.name.as_str()));
     if !is_listed {
-        let words = format!(
+        let message = format!(
             "cannot find local etcd member {:?} in SRV records",
             config.name
         );
-        return Err(BootstrapError::Dns(words));
+        return Err(BootstrapError::Dns(message));
     }
-    let mut named = config.clone();
-    let info = &mut named.peer_security.info;
+    let mut resolved = config.clone();
+    let info = &mut resolved.peer_security.info;
     if initial_cluster.contains("https://") && info.trusted_ca_file.is_empty() {
         // Any name that the domain's owner has put there would do otherwise.
         info.server_name.clone_from(&by_dns.domain);
     }
-    named.initial_cluster = initial_cluster;
-    Ok(named)
+    resolved.initial_cluster = initial_cluster;
+    Ok(resolved)
 }
 
 /// What both services together have.
 #[derive(Debug, Default)]
-struct Found {
+struct SrvResults {
     /// As `--initial-cluster` would have them.
     entries: Vec<String>,
     errors: Vec<String>,
 }
 
-async fn find(config: &Config, by_dns: &ByDns, directory: &Directory) -> Found {
-    let mut found = Found::default();
+async fn find(config: &Config, by_dns: &SrvDiscovery, resolver: &SrvResolver) -> SrvResults {
+    let mut discover = SrvResults::default();
     for (is_tls, scheme, base) in [
         (true, "https", "etcd-server-ssl"),
         (false, "http", "etcd-server"),
     ] {
         let service = service_name("etcd-server", is_tls, &by_dns.service_name);
-        let search = Search {
+        let search = SrvQuery {
             config,
             service: &service,
             scheme,
         };
-        let error = match search.entries(directory, &by_dns.domain).await {
+        let error = match search.entries(resolver, &by_dns.domain).await {
             Ok(entries) => {
-                found.entries.extend(entries);
+                discover.entries.extend(entries);
                 String::new()
             }
             Err(error) => {
-                found.errors.push(error.clone());
+                discover.errors.push(error.clone());
                 error
             }
         };
@@ -100,23 +100,23 @@ async fn find(config: &Config, by_dns: &ByDns, directory: &Directory) -> Found {
             "server-name" = config.name,
             "discovery-srv" = by_dns.domain,
             "advertise-peer-urls" = ?texts(&config.initial_advertise_peer_urls),
-            "found-cluster" = ?found.entries,
+            "found-cluster" = ?discover.entries,
             error,
             "get cluster for {base} SRV"
         );
     }
-    found
+    discover
 }
 
 /// One service, and the member that asks for it.
-struct Search<'a> {
+struct SrvQuery<'a> {
     config: &'a Config,
     service: &'a str,
     scheme: &'a str,
 }
 
-impl Search<'_> {
-    async fn entries(&self, directory: &Directory, domain: &str) -> Result<Vec<String>, String> {
+impl SrvQuery<'_> {
+    async fn entries(&self, resolver: &SrvResolver, domain: &str) -> Result<Vec<String>, String> {
         let mut own = Vec::new();
         for url in &self.config.initial_advertise_peer_urls {
             own.push((first_address(&url.host, url.port).await?, url));
@@ -125,15 +125,15 @@ impl Search<'_> {
             let service = self.service;
             format!("error querying DNS SRV records for _{service} {error}")
         };
-        let places = directory.places(self.service, domain).await;
-        let places = places.map_err(|error| failed(error.to_string()))?;
-        let (mut entries, mut strangers, mut last) = (Vec::new(), 0, None);
-        for place in places {
-            let host = place.host.strip_suffix('.').unwrap_or(&place.host);
-            let address = match first_address(host, place.port).await {
+        let records = resolver.lookup(self.service, domain).await;
+        let records = records.map_err(|error| failed(error.to_string()))?;
+        let (mut entries, mut other_members, mut last_error) = (Vec::new(), 0, None);
+        for record in records {
+            let host = record.host.strip_suffix('.').unwrap_or(&record.host);
+            let address = match first_address(host, record.port).await {
                 Ok(address) => address,
                 Err(error) => {
-                    last = Some(error);
+                    last_error = Some(error);
                     continue;
                 }
             };
@@ -141,13 +141,13 @@ impl Search<'_> {
             let name = if own_url.is_some() {
                 self.config.name.clone()
             } else {
-                strangers += 1;
-                (strangers - 1).to_string()
+                other_members += 1;
+                (other_members - 1).to_string()
             };
-            let url = format!("{}://{}", self.scheme, with_port(host, place.port));
+            let url = format!("{}://{}", self.scheme, with_port(host, record.port));
             match own_url {
-                Some((_, own)) if !self.fits(own) => {
-                    last = Some(format!(
+                Some((_, own)) if !self.has_same_scheme(own) => {
+                    last_error = Some(format!(
                         "bootstrap at {url} from DNS for {} has scheme mismatch with expected peer {own}",
                         self.service
                     ));
@@ -155,13 +155,13 @@ impl Search<'_> {
                 _ => entries.push(format!("{name}={url}")),
             }
         }
-        match last {
+        match last_error {
             Some(error) if entries.is_empty() => Err(failed(error)),
             _ => Ok(entries),
         }
     }
 
-    fn fits(&self, own: &Url) -> bool {
+    fn has_same_scheme(&self, own: &Url) -> bool {
         own.to_string().starts_with(&format!("{}://", self.scheme))
     }
 }
@@ -172,8 +172,8 @@ async fn first_address(host: &str, port: u16) -> Result<SocketAddr, String> {
     let addresses: Vec<_> = addresses
         .map_err(|_| format!("lookup {host}: no such host"))?
         .collect();
-    let found = addresses.iter().find(|address| address.is_ipv4());
-    found
+    let discover = addresses.iter().find(|address| address.is_ipv4());
+    discover
         .or_else(|| addresses.first())
         .copied()
         .ok_or_else(|| format!("lookup {host}: no such host"))
@@ -194,85 +194,88 @@ mod tests {
     use crate::name_server::Zone;
 
     /// A member `m1` with these flags, and what DNS says to it.
-    async fn found(zone: Zone, flags: &str) -> Result<Config, String> {
+    async fn discover(zone: Zone, flags: &str) -> Result<Config, String> {
         let line = format!("--name m1 --discovery-srv cluster.test {flags}");
         let arguments: Vec<_> = line.split_whitespace().map(str::to_owned).collect();
         let Outcome::Run(config) = parse(&arguments, &[]) else {
             panic!("{line}: no member");
         };
-        let directory = Directory::at(zone.serve("127.0.0.1:0"));
+        let resolver = SrvResolver::at(zone.serve("127.0.0.1:0"));
         let by_dns = config.by_dns.clone().expect("it was asked for");
-        let named = named_by_dns(&config, &by_dns, &directory).await;
-        named.map_err(|error| error.to_string())
+        let resolved = resolve_initial_cluster(&config, &by_dns, &resolver).await;
+        resolved.map_err(|error| error.to_string())
     }
 
-    fn plain(name: &str) -> Zone {
+    fn zone_with_two_members(name: &str) -> Zone {
         Zone::default()
             .service(name, 1, "localhost.", 1111)
             .service(name, 0, "127.0.0.1.", 2222)
     }
 
-    const OWN: &str = "--initial-advertise-peer-urls http://127.0.0.1:1111";
+    const ADVERTISE_FLAG: &str = "--initial-advertise-peer-urls http://127.0.0.1:1111";
 
     #[tokio::test]
-    async fn the_member_at_the_own_address_is_this_one_and_the_others_get_numbers() {
-        let zone = plain("_etcd-server._tcp.cluster.test.");
-        let named = found(zone, OWN).await.unwrap();
+    async fn local_record_gets_the_member_name_and_others_are_numbered() {
+        let zone = zone_with_two_members("_etcd-server._tcp.cluster.test.");
+        let resolved = discover(zone, ADVERTISE_FLAG).await.unwrap();
         assert_eq!(
-            named.initial_cluster,
+            resolved.initial_cluster,
             "0=http://127.0.0.1:2222,m1=http://localhost:1111"
         );
-        assert_eq!(named.peer_security.info.server_name, "");
+        assert_eq!(resolved.peer_security.info.server_name, "");
     }
 
     #[tokio::test]
-    async fn clusters_of_one_domain_differ_by_the_services_suffix() {
-        let zone = plain("_etcd-server-blue._tcp.cluster.test.");
-        let blue = format!("{OWN} --discovery-srv-name blue");
-        let named = found(zone.clone(), &blue).await.unwrap();
-        assert!(named.initial_cluster.contains("m1=http://localhost:1111"));
-        let error = found(zone, OWN).await.unwrap_err();
-        let words = ": no such host\nerror querying DNS SRV records for _etcd-server lookup \
+    async fn service_name_suffix_selects_the_cluster() {
+        let zone = zone_with_two_members("_etcd-server-blue._tcp.cluster.test.");
+        let blue = format!("{ADVERTISE_FLAG} --discovery-srv-name blue");
+        let resolved = discover(zone.clone(), &blue).await.unwrap();
+        assert!(
+            resolved
+                .initial_cluster
+                .contains("m1=http://localhost:1111")
+        );
+        let error = discover(zone, ADVERTISE_FLAG).await.unwrap_err();
+        let message = ": no such host\nerror querying DNS SRV records for _etcd-server lookup \
                      _etcd-server._tcp.cluster.test on 127.0.0.1:";
-        assert!(error.contains(words), "{error}");
+        assert!(error.contains(message), "{error}");
         let start = "error setting up initial cluster: error querying DNS SRV records for _etcd-server-ssl lookup";
         assert!(error.starts_with(start), "{error}");
     }
 
     #[tokio::test]
-    async fn certificates_of_members_that_speak_tls_must_be_the_domains_unless_an_authority_is_given()
-     {
-        let zone = plain("_etcd-server-ssl._tcp.cluster.test.");
-        let own = OWN.replace("http", "https");
-        let named = found(zone.clone(), &own).await.unwrap();
+    async fn peer_certificates_must_match_the_domain_unless_a_ca_is_set() {
+        let zone = zone_with_two_members("_etcd-server-ssl._tcp.cluster.test.");
+        let own = ADVERTISE_FLAG.replace("http", "https");
+        let resolved = discover(zone.clone(), &own).await.unwrap();
         assert_eq!(
-            named.initial_cluster,
+            resolved.initial_cluster,
             "0=https://127.0.0.1:2222,m1=https://localhost:1111"
         );
-        assert_eq!(named.peer_security.info.server_name, "cluster.test");
+        assert_eq!(resolved.peer_security.info.server_name, "cluster.test");
         let trusting = format!("{own} --peer-trusted-ca-file ca.pem");
-        let named = found(zone, &trusting).await.unwrap();
-        assert_eq!(named.peer_security.info.server_name, "");
+        let resolved = discover(zone, &trusting).await.unwrap();
+        assert_eq!(resolved.peer_security.info.server_name, "");
     }
 
     #[tokio::test]
-    async fn who_is_not_listed_or_listed_with_another_scheme_finds_no_cluster() {
-        let zone = plain("_etcd-server._tcp.cluster.test.");
+    async fn discovery_fails_if_the_member_is_unlisted_or_has_another_scheme() {
+        let zone = zone_with_two_members("_etcd-server._tcp.cluster.test.");
         let elsewhere = "--initial-advertise-peer-urls http://127.0.0.1:3333";
         assert_eq!(
-            found(zone.clone(), elsewhere).await.unwrap_err(),
+            discover(zone.clone(), elsewhere).await.unwrap_err(),
             "error setting up initial cluster: cannot find local etcd member \"m1\" in SRV records"
         );
-        let other_scheme = OWN.replace("http", "https");
+        let other_scheme = ADVERTISE_FLAG.replace("http", "https");
         assert_eq!(
-            found(zone, &other_scheme).await.unwrap_err(),
+            discover(zone, &other_scheme).await.unwrap_err(),
             "error setting up initial cluster: cannot find local etcd member \"m1\" in SRV records"
         );
         let alone =
             Zone::default().service("_etcd-server._tcp.cluster.test.", 0, "localhost.", 1111);
-        let error = found(alone, &other_scheme).await.unwrap_err();
-        let words = "bootstrap at http://localhost:1111 from DNS for etcd-server has scheme mismatch with \
+        let error = discover(alone, &other_scheme).await.unwrap_err();
+        let message = "bootstrap at http://localhost:1111 from DNS for etcd-server has scheme mismatch with \
                      expected peer https://127.0.0.1:1111";
-        assert!(error.ends_with(words), "{error}");
+        assert!(error.ends_with(message), "{error}");
     }
 }

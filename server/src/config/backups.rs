@@ -2,20 +2,20 @@
 
 use std::time::Duration;
 
-use quorate_backup::Place;
+use quorate_backup::BackupTarget;
 
 use super::ConfigError;
 use super::member::positive;
 use super::settings::Settings;
 
 /// A shorter interval of full images would copy all data again and again.
-const IMAGE_INTERVAL_MIN: Duration = Duration::from_secs(60);
+const SNAPSHOT_INTERVAL_MIN: Duration = Duration::from_secs(60);
 
 /// Where backups go, and what is kept of them.
 #[derive(Clone, Debug)]
 pub struct Backups {
     /// `--backup-dir`.
-    pub place: Place,
+    pub place: BackupTarget,
     /// The same as it was written, for people.
     pub address: String,
     /// `--backup-image-interval`.
@@ -31,10 +31,12 @@ impl Backups {
         if address.is_empty() {
             return Ok(None);
         }
-        let place = Place::open(&address).map_err(|error| format!("--backup-dir {error}"))?;
-        let image_interval = positive(settings.duration("backup-image-interval"));
-        let image_interval = image_interval.filter(|interval| *interval >= IMAGE_INTERVAL_MIN);
-        let Some(image_interval) = image_interval else {
+        let target =
+            BackupTarget::open(&address).map_err(|error| format!("--backup-dir {error}"))?;
+        let snapshot_interval = positive(settings.duration("backup-image-interval"));
+        let snapshot_interval =
+            snapshot_interval.filter(|interval| *interval >= SNAPSHOT_INTERVAL_MIN);
+        let Some(snapshot_interval) = snapshot_interval else {
             return Err("--backup-image-interval must be at least 1m".into());
         };
         let retention = settings.duration("backup-retention");
@@ -42,9 +44,9 @@ impl Backups {
             return Err("--backup-retention must not be negative".into());
         }
         Ok(Some(Self {
-            place,
+            place: target,
             address,
-            image_interval,
+            image_interval: snapshot_interval,
             kept: positive(retention),
         }))
     }
@@ -56,13 +58,13 @@ mod tests {
     use super::*;
 
     fn parsed(line: &str, variables: &[(&str, &str)]) -> Outcome {
-        let words: Vec<_> = line.split_whitespace().map(str::to_owned).collect();
+        let arguments: Vec<_> = line.split_whitespace().map(str::to_owned).collect();
         let owned = |(name, value): &(&str, &str)| ((*name).to_owned(), (*value).to_owned());
         let variables: Vec<_> = variables.iter().map(owned).collect();
-        parse(&words, &variables)
+        parse(&arguments, &variables)
     }
 
-    fn wanted(line: &str, variables: &[(&str, &str)]) -> Option<Backups> {
+    fn parse_backups(line: &str, variables: &[(&str, &str)]) -> Option<Backups> {
         match parsed(line, variables) {
             Outcome::Run(config) => config.backups,
             other => panic!("{line}: {other:?}"),
@@ -70,20 +72,20 @@ mod tests {
     }
 
     #[test]
-    fn they_are_made_only_where_our_own_flag_or_variable_says_so() {
-        assert!(wanted("", &[]).is_none());
-        let backups = wanted("--backup-dir=/backups --backup-retention=0", &[]);
+    fn backups_require_the_flag_or_a_quorate_variable() {
+        assert!(parse_backups("", &[]).is_none());
+        let backups = parse_backups("--backup-dir=/backups --backup-retention=0", &[]);
         let backups = backups.expect("they are wanted");
         assert_eq!(backups.kept, None);
         assert_eq!(backups.image_interval, Duration::from_secs(24 * 3600));
-        assert!(wanted("", &[("QUORATE_BACKUP_DIR", "/backups")]).is_some());
-        let of_a_script = [("ETCD_BACKUP_DIR", "/backups")];
-        assert!(wanted("", &of_a_script).is_none());
-        assert!(wanted("--backup-dir=/other", &of_a_script).is_some());
+        assert!(parse_backups("", &[("QUORATE_BACKUP_DIR", "/backups")]).is_some());
+        let etcd_prefixed = [("ETCD_BACKUP_DIR", "/backups")];
+        assert!(parse_backups("", &etcd_prefixed).is_none());
+        assert!(parse_backups("--backup-dir=/other", &etcd_prefixed).is_some());
     }
 
     #[test]
-    fn what_cannot_be_done_is_refused_by_name() {
+    fn invalid_backup_flags_are_named_in_the_error() {
         for (line, problem) in [
             (
                 "--backup-dir=ftp://host/backups",

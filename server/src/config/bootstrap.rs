@@ -32,16 +32,16 @@ impl Config {
     pub fn member_local_address(&self) -> Option<IpAddr> {
         let urls = self.initial_advertise_peer_urls.iter();
         let mut addresses = urls.filter_map(Url::ip);
-        let suits = |address: &IpAddr| !address.is_loopback() && !address.is_unspecified();
+        let is_routable = |address: &IpAddr| !address.is_loopback() && !address.is_unspecified();
         addresses
-            .find(suits)
+            .find(is_routable)
             .filter(|_| self.gates.enabled("SetMemberLocalAddr"))
     }
 
     /// A member that listens everywhere and advertises only the default is advertised at this machine's address; one
     /// that has a name but no cluster is a cluster of its own.
     pub(super) fn advertise_default_host(&mut self, default_host: impl FnOnce() -> Option<String>) {
-        let everywhere = |listen: &[Url]| {
+        let wildcard_port = |listen: &[Url]| {
             listen
                 .first()
                 .filter(|url| url.host == "0.0.0.0")
@@ -49,9 +49,9 @@ impl Config {
         };
         let is_default =
             |urls: &[Url], default: &str| urls.len() == 1 && urls[0].to_string() == default;
-        let peer_port = everywhere(&self.listen_peer_urls)
+        let peer_port = wildcard_port(&self.listen_peer_urls)
             .filter(|_| is_default(&self.initial_advertise_peer_urls, PEER_URL_DEFAULT));
-        let client_port = everywhere(&self.listen_client_urls)
+        let client_port = wildcard_port(&self.listen_client_urls)
             .filter(|_| is_default(&self.advertise_client_urls, CLIENT_URL_DEFAULT));
         if (peer_port.is_some() || client_port.is_some())
             && let Some(host) = default_host()
@@ -68,12 +68,12 @@ impl Config {
             ));
         }
         if self.name != "default" && self.initial_cluster == CLUSTER_DEFAULT {
-            self.initial_cluster = self.own_entry();
+            self.initial_cluster = self.initial_cluster_entry();
         }
     }
 
     /// This member as `--initial-cluster` names it.
-    pub(crate) fn own_entry(&self) -> String {
+    pub(crate) fn initial_cluster_entry(&self) -> String {
         let name = if self.name.is_empty() {
             "default"
         } else {
@@ -103,7 +103,7 @@ impl Config {
     ///
     /// # Panics
     /// Never: the check has found this member.
-    pub fn founders(&self) -> Result<(Vec<MemberRecord>, Metadata), ConfigError> {
+    pub fn initial_members(&self) -> Result<(Vec<MemberRecord>, Metadata), ConfigError> {
         let cluster = self.check_bootstrap(resolve)?;
         let members: Vec<_> = cluster
             .into_iter()
@@ -119,9 +119,9 @@ impl Config {
             })
             .collect();
         let ids: Vec<_> = members.iter().map(|member| member.id).collect();
-        let own = members.iter().find(|member| member.name == self.name);
+        let local = members.iter().find(|member| member.name == self.name);
         let metadata = Metadata {
-            member: own.expect("the check found this member").id,
+            member: local.expect("the check found this member").id,
             cluster: cluster_id(&ids),
         };
         Ok((members, metadata))
@@ -138,7 +138,7 @@ impl Config {
         resolve: impl Fn(&Url) -> Result<Vec<SocketAddr>, String>,
     ) -> Result<BTreeMap<String, Vec<Url>>, ConfigError> {
         let cluster = self.initial_peer_urls()?;
-        let listed = self.own_urls(&cluster)?;
+        let listed = self.local_peer_urls(&cluster)?;
         self.check_advertised_as_listed(listed, resolve)?;
         check_unique(&cluster)?;
         Ok(cluster)
@@ -150,12 +150,12 @@ impl Config {
     /// With etcd's message.
     pub fn check_join(&self) -> Result<BTreeMap<String, Vec<Url>>, ConfigError> {
         let cluster = self.initial_peer_urls()?;
-        self.own_urls(&cluster)?;
+        self.local_peer_urls(&cluster)?;
         check_unique(&cluster)?;
         Ok(cluster)
     }
 
-    fn own_urls<'a>(
+    fn local_peer_urls<'a>(
         &self,
         cluster: &'a BTreeMap<String, Vec<Url>>,
     ) -> Result<&'a [Url], ConfigError> {
@@ -176,7 +176,7 @@ impl Config {
         let mut advertised = self.initial_advertise_peer_urls.clone();
         sort(&mut advertised);
         let (listed_texts, advertised_texts) = (texts(listed), texts(&advertised));
-        let Err(reason) = same_places(&advertised, listed, resolve) else {
+        let Err(reason) = check_equivalent_urls(&advertised, listed, resolve) else {
             return Ok(());
         };
         let missing = |from: &[String], in_: &[String]| -> Vec<String> {
@@ -201,7 +201,7 @@ impl Config {
         Err(ConfigError(format!(
             "--initial-advertise-peer-urls has {} but missing from --initial-cluster={}",
             not_listed.join(","),
-            self.own_entry(),
+            self.initial_cluster_entry(),
         )))
     }
 }
@@ -218,7 +218,7 @@ pub fn resolve(url: &Url) -> Result<Vec<SocketAddr>, String> {
 }
 
 /// Whether two sorted lists of URLs lead to the same places; a reason if not.
-fn same_places(
+fn check_equivalent_urls(
     left: &[Url],
     right: &[Url],
     resolve: impl Fn(&Url) -> Result<Vec<SocketAddr>, String>,
@@ -234,13 +234,13 @@ fn same_places(
             .map(|url| Ok((url.scheme, resolve(url)?.into_iter().collect())))
             .collect()
     };
-    let (left_places, mut right_places) = (resolved(left)?, resolved(right)?);
-    for (scheme, places) in left_places {
-        let found = right_places
-            .iter()
-            .position(|(other, addresses)| *other == scheme && !addresses.is_disjoint(&places));
+    let (left_resolved, mut right_resolved) = (resolved(left)?, resolved(right)?);
+    for (scheme, left_addresses) in left_resolved {
+        let found = right_resolved.iter().position(|(other, addresses)| {
+            *other == scheme && !addresses.is_disjoint(&left_addresses)
+        });
         match found {
-            Some(found) => right_places.remove(found),
+            Some(found) => right_resolved.remove(found),
             None => {
                 return Err(format!(
                     "resolved urls: {:?} != {:?}",

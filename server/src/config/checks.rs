@@ -38,12 +38,12 @@ pub(super) fn check(settings: &Settings, origin: Origin) -> Result<Vec<Notice>, 
     }
     check_urls(settings, &mut notices)?;
     check_cluster(settings)?;
-    check_times(settings)?;
+    check_raft_timing(settings)?;
     check_advertised(settings, origin)?;
     check_compaction(settings)?;
     check_tracing_and_gates(settings)?;
     if settings.duration("compact-hash-check-time") <= 0 {
-        let given = duration::text_of(settings.duration("compact-hash-check-time"));
+        let given = duration::format_nanos(settings.duration("compact-hash-check-time"));
         return Err(format!("--compact-hash-check-time must be >0 (set to {given})").into());
     }
     for flag in [
@@ -53,7 +53,7 @@ pub(super) fn check(settings: &Settings, origin: Origin) -> Result<Vec<Notice>, 
         "leave-slow-disk-after",
     ] {
         if settings.duration(flag) < 0 {
-            let given = duration::text_of(settings.duration(flag));
+            let given = duration::format_nanos(settings.duration(flag));
             return Err(format!("--{flag} must be >=0 (set to {given})").into());
         }
     }
@@ -122,7 +122,7 @@ fn check_cluster(settings: &Settings) -> Result<(), ConfigError> {
     let given = settings.is_set("initial-cluster") && !settings.text("initial-cluster").is_empty();
     if [given, by_dns, !endpoints.is_empty()]
         .into_iter()
-        .filter(|way| *way)
+        .filter(|is_set| *is_set)
         .count()
         > 1
     {
@@ -141,7 +141,7 @@ fn check_cluster(settings: &Settings) -> Result<(), ConfigError> {
     Ok(())
 }
 
-fn check_times(settings: &Settings) -> Result<(), ConfigError> {
+fn check_raft_timing(settings: &Settings) -> Result<(), ConfigError> {
     let heartbeat_ms = settings.unsigned("heartbeat-interval");
     let election_ms = settings.unsigned("election-timeout");
     if heartbeat_ms == 0 {
@@ -167,10 +167,10 @@ fn check_times(settings: &Settings) -> Result<(), ConfigError> {
 }
 
 fn check_advertised(settings: &Settings, origin: Origin) -> Result<(), ConfigError> {
-    let listens_unannounced = origin == Origin::CommandLine
+    let lacks_advertise_urls = origin == Origin::CommandLine
         && settings.is_set("listen-client-urls")
         && !settings.is_set("advertise-client-urls");
-    if listens_unannounced || settings.urls("advertise-client-urls").is_empty() {
+    if lacks_advertise_urls || settings.urls("advertise-client-urls").is_empty() {
         return Err(
             "--advertise-client-urls is required when --listen-client-urls is set explicitly"
                 .into(),
@@ -213,15 +213,15 @@ pub(super) fn retention(settings: &Settings) -> Result<Retention, ConfigError> {
             format!("error parsing CompactionRetention: time: invalid duration {text:?}")
         })?,
     };
-    let Ok(kept) = u64::try_from(nanos) else {
+    let Ok(amount) = u64::try_from(nanos) else {
         // etcd takes it, and panics when it starts.
         let message = format!("--auto-compaction-retention must be >=0 (set to {text})");
         return Err(message.into());
     };
-    Ok(match kept {
+    Ok(match amount {
         0 => Retention::All,
         _ if by_revisions => Retention::Revisions(nanos),
-        kept => Retention::Time(Duration::from_nanos(kept)),
+        amount => Retention::Time(Duration::from_nanos(amount)),
     })
 }
 
@@ -249,17 +249,20 @@ fn check_tracing_and_gates(settings: &Settings) -> Result<(), ConfigError> {
 
 fn check_tls(settings: &Settings) -> Result<(), ConfigError> {
     let versions = ["TLS1.2", "TLS1.3"];
-    let rank = |flag: &str| {
+    let version_index = |flag: &str| {
         let version = settings.text(flag);
-        let rank = versions.iter().position(|known| *known == version);
-        match (rank, version.is_empty()) {
+        let version_index = versions.iter().position(|known| *known == version);
+        match (version_index, version.is_empty()) {
             (None, false) => Err(ConfigError(format!(
                 "unexpected TLS version {version:?} (must be one of: TLS1.2, TLS1.3)"
             ))),
-            (rank, _) => Ok(rank),
+            (version_index, _) => Ok(version_index),
         }
     };
-    let (min, max) = (rank("tls-min-version")?, rank("tls-max-version")?);
+    let (min, max) = (
+        version_index("tls-min-version")?,
+        version_index("tls-max-version")?,
+    );
     if let (Some(min), Some(max)) = (min, max)
         && min > max
     {
@@ -281,8 +284,8 @@ fn check_listeners(settings: &Settings) -> Result<(), ConfigError> {
     let http_urls = settings.urls("listen-client-http-urls");
     let no_certificate =
         settings.text("cert-file").is_empty() && settings.text("key-file").is_empty();
-    let without = no_certificate && !settings.bool("auto-tls");
-    if without
+    let lacks_tls = no_certificate && !settings.bool("auto-tls");
+    if lacks_tls
         && let Some(url) = client_urls
             .iter()
             .chain(&http_urls)
@@ -303,7 +306,7 @@ fn check_listeners(settings: &Settings) -> Result<(), ConfigError> {
         )
         .into());
     }
-    if without
+    if lacks_tls
         && settings
             .urls("listen-metrics-urls")
             .iter()
@@ -318,7 +321,7 @@ fn check_listeners(settings: &Settings) -> Result<(), ConfigError> {
 }
 
 /// Asks for a defragmentation at the start.
-const DEFRAGMENT_FROM: &str = "bootstrap-defrag-threshold-megabytes";
+const DEFRAG_THRESHOLD_FLAG: &str = "bootstrap-defrag-threshold-megabytes";
 
 /// What etcd says of flags whose end is near, in its words.
 const DEPRECATED: [(&str, &str); 2] = [
@@ -344,7 +347,7 @@ fn check_supported(settings: &Settings, notices: &mut Vec<Notice>) -> Result<(),
                 return Err(format!("--{} is not supported yet", flag.name).into());
             }
             // In etcd's words, since tools look for them.
-            Support::NoEffect(reason) if flag.name == DEFRAGMENT_FROM => {
+            Support::NoEffect(reason) if flag.name == DEFRAG_THRESHOLD_FLAG => {
                 notices.push(Notice::info(
                     "Skipping defragmentation",
                     vec![("reason", reason.to_owned())],

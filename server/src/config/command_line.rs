@@ -4,7 +4,7 @@
 //! and the first free argument ends the flags.
 
 use super::flags::{Kind, find};
-use super::former::{Former, find_former};
+use super::legacy::{LegacyFlag, find_legacy};
 use super::settings::Settings;
 
 /// What the command line says.
@@ -15,7 +15,7 @@ pub(super) enum CommandLine {
     /// `-h`, `--help`.
     Help,
     /// A free argument.
-    Free(String),
+    Positional(String),
 }
 
 /// Reads the arguments after the program's name; an error goes out together with the usage.
@@ -24,12 +24,14 @@ pub(super) fn parse(arguments: &[String]) -> Result<CommandLine, String> {
     let mut rest = arguments.iter();
     while let Some(argument) = rest.next() {
         if argument == "--" {
-            return Ok(rest.next().map_or(CommandLine::Flags(settings), |free| {
-                CommandLine::Free(free.clone())
-            }));
+            return Ok(rest
+                .next()
+                .map_or(CommandLine::Flags(settings), |positional| {
+                    CommandLine::Positional(positional.clone())
+                }));
         }
         let Some(body) = argument.strip_prefix('-').filter(|body| !body.is_empty()) else {
-            return Ok(CommandLine::Free(argument.clone()));
+            return Ok(CommandLine::Positional(argument.clone()));
         };
         let body = body.strip_prefix('-').unwrap_or(body);
         if body.starts_with(['-', '=']) {
@@ -43,8 +45,8 @@ pub(super) fn parse(arguments: &[String]) -> Result<CommandLine, String> {
                 return Ok(CommandLine::Help);
             }
             let unknown = || format!("flag provided but not defined: -{name}");
-            let former = find_former(name).ok_or_else(unknown)?;
-            set_former(former, given, &mut rest, &mut settings)?.ok_or_else(unknown)?;
+            let legacy = find_legacy(name).ok_or_else(unknown)?;
+            set_legacy(legacy, given, &mut rest, &mut settings)?.ok_or_else(unknown)?;
             continue;
         };
         let set = match (flag.kind, given) {
@@ -62,7 +64,7 @@ pub(super) fn parse(arguments: &[String]) -> Result<CommandLine, String> {
                 let value = value.ok_or_else(|| format!("flag needs an argument: -{name}"))?;
                 settings
                     .set(flag, value)
-                    .map_err(|reason| refusal(name, value, &reason))
+                    .map_err(|reason| invalid_value_message(name, value, &reason))
             }
         };
         set?;
@@ -71,29 +73,29 @@ pub(super) fn parse(arguments: &[String]) -> Result<CommandLine, String> {
 }
 
 /// Sets a flag of older versions; none if it asks for what is gone.
-fn set_former(
-    former: &'static Former,
+fn set_legacy(
+    legacy: &'static LegacyFlag,
     given: Option<&str>,
     rest: &mut std::slice::Iter<'_, String>,
     settings: &mut Settings,
 ) -> Result<Option<()>, String> {
-    let name = former.name;
+    let name = legacy.name;
     let value = match given {
-        None if former.is_switch() => Some("true"),
+        None if legacy.is_bool() => Some("true"),
         None => rest.next().map(String::as_str),
         given => given,
     };
     let text = value.ok_or_else(|| format!("flag needs an argument: -{name}"))?;
-    let Some(value) = former.parse(text) else {
+    let Some(value) = legacy.parse(text) else {
         return Ok(None);
     };
-    let value = value.map_err(|reason| refusal(name, text, &reason))?;
-    settings.set_former(former, value);
+    let value = value.map_err(|reason| invalid_value_message(name, text, &reason))?;
+    settings.set_legacy(legacy, value);
     Ok(Some(()))
 }
 
 /// etcd takes a list for one flag whose values are named, and then names the one that it does not know once more.
-fn refusal(name: &str, value: &str, reason: &str) -> String {
+fn invalid_value_message(name: &str, value: &str, reason: &str) -> String {
     let text = format!("invalid value {value:?} for flag -{name}: {reason}");
     if name == "v2-deprecation" {
         format!("{text} {value:?}")
@@ -138,17 +140,17 @@ mod tests {
     }
 
     #[test]
-    fn switches_take_a_value_only_with_an_equals_sign() {
+    fn boolean_flags_take_a_value_only_with_an_equals_sign() {
         assert!(!flags("--pre-vote=false").bool("pre-vote"));
         assert!(flags("--unsafe-no-fsync").bool("unsafe-no-fsync"));
         assert!(matches!(
             parse(&arguments("--pre-vote false")).unwrap(),
-            CommandLine::Free(free) if free == "false"
+            CommandLine::Positional(positional) if positional == "false"
         ));
     }
 
     #[test]
-    fn bad_command_lines_are_refused_in_gos_words() {
+    fn invalid_command_lines_produce_gos_error_messages() {
         for (line, want) in [
             ("--nosuch", "flag provided but not defined: -nosuch"),
             (
@@ -212,10 +214,10 @@ mod tests {
     }
 
     #[test]
-    fn the_first_free_argument_ends_the_flags() {
+    fn first_positional_argument_ends_flag_parsing() {
         for line in ["foo --nosuch", "--name=a foo", "- --nosuch", "-- foo"] {
             assert!(
-                matches!(parse(&arguments(line)), Ok(CommandLine::Free(_))),
+                matches!(parse(&arguments(line)), Ok(CommandLine::Positional(_))),
                 "{line}"
             );
         }

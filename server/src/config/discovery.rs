@@ -64,20 +64,20 @@ fn security(settings: &Settings) -> Option<TlsInfo> {
         insecure_skip_verify: settings.bool("discovery-insecure-skip-tls-verify"),
         ..TlsInfo::default()
     };
-    let is_wanted = info != TlsInfo::default() || !settings.bool("discovery-insecure-transport");
-    is_wanted.then_some(info)
+    let use_tls = info != TlsInfo::default() || !settings.bool("discovery-insecure-transport");
+    use_tls.then_some(info)
 }
 
 /// A domain whose DNS lists the first members.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ByDns {
+pub struct SrvDiscovery {
     /// The domain.
     pub domain: String,
     /// What tells this cluster from others of the domain; may be empty.
     pub service_name: String,
 }
 
-impl ByDns {
+impl SrvDiscovery {
     pub(super) fn new(settings: &Settings) -> Option<Self> {
         let domain = settings.text("discovery-srv");
         (!domain.is_empty()).then(|| Self {
@@ -90,10 +90,10 @@ impl ByDns {
 impl Config {
     /// Until the others are found, a member that discovers its cluster knows itself alone, or no member; a token of the
     /// discovery names the cluster.
-    pub(super) fn begin_discovery(&mut self) {
+    pub(super) fn prepare_discovery(&mut self) {
         if let Some(discovery) = &self.discovery {
             self.initial_cluster_token.clone_from(&discovery.token);
-            self.initial_cluster = self.own_entry();
+            self.initial_cluster = self.initial_cluster_entry();
         }
         if self.by_dns.is_some() {
             self.initial_cluster.clear();

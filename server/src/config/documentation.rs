@@ -74,7 +74,7 @@ fn with_table(page: &str, name: &str, table: &str) -> String {
 
 /// Set the variable `REWRITE` to write the tables anew, and read the difference.
 #[test]
-fn the_tables_of_the_documentation_are_those_of_the_code() {
+fn compatibility_tables_match_the_code() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/compatibility.md");
     let page = std::fs::read_to_string(&path).unwrap();
     let expected = with_table(
@@ -91,31 +91,31 @@ fn the_tables_of_the_documentation_are_those_of_the_code() {
     );
 }
 
-fn documented(name: &str) -> std::path::PathBuf {
+fn systemd_example_path(name: &str) -> std::path::PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("../docs/systemd")
         .join(name)
 }
 
 #[test]
-fn the_example_is_a_configuration_without_remarks_that_fits_its_unit() {
-    let example = documented("quorate.yml");
+fn example_config_is_valid_and_matches_the_systemd_unit() {
+    let example = systemd_example_path("quorate.yml");
     let argument = format!("--config-file={}", example.display());
     let super::Outcome::Run(config) = super::parse(&[argument], &[]) else {
         panic!("the example is refused");
     };
-    let remarks: Vec<_> = config
+    let notices: Vec<_> = config
         .notices
         .iter()
         .skip(1) // That there is a file.
         .map(|notice| &notice.message)
         .collect();
     assert_eq!(
-        remarks,
+        notices,
         ["Running http and grpc server on single port. This is not recommended for production."]
     );
     assert!(config.memory_mlock && config.gates.enabled("CompactHashCheck"));
-    let unit = std::fs::read_to_string(documented("quorate.service")).unwrap();
+    let unit = std::fs::read_to_string(systemd_example_path("quorate.service")).unwrap();
     for line in [
         "Type=notify",
         "LimitMEMLOCK=infinity",
@@ -129,13 +129,13 @@ fn the_example_is_a_configuration_without_remarks_that_fits_its_unit() {
 }
 
 /// What etcd's help names and its parser refuses.
-const ONLY_IN_ITS_HELP: [&str; 2] = ["discovery", "discovery-proxy"];
+const ONLY_IN_ETCD_HELP: [&str; 2] = ["discovery", "discovery-proxy"];
 
 /// What our help lists among the flags, and etcd's names above them.
-const NAMED_ELSEWHERE: [&str; 2] = ["config-file", "version"];
+const ONLY_IN_ETCD_USAGE: [&str; 2] = ["config-file", "version"];
 
 /// Defaults that etcd's help writes otherwise than they are: what it says, and what holds.
-const SAID_OTHERWISE: [(&str, &str, &str); 6] = [
+const MISSTATED_DEFAULTS: [(&str, &str, &str); 6] = [
     ("backend-bbolt-freelist-type", "map", ""),
     ("backend-batch-interval", "", "0s"),
     ("compaction-batch-limit", "1000", "0"),
@@ -145,10 +145,10 @@ const SAID_OTHERWISE: [(&str, &str, &str); 6] = [
 ];
 
 /// Flags that etcd's help has in another group than their meaning.
-const ELSEWHERE: [(&str, &str); 1] = [("peer-skip-client-san-verification", "Features")];
+const REGROUPED_FLAGS: [(&str, &str); 1] = [("peer-skip-client-san-verification", "Features")];
 
 /// Name, group and, if the help says it, default of every flag.
-fn listed(help: &str) -> BTreeMap<String, (String, Option<String>)> {
+fn parse_help(help: &str) -> BTreeMap<String, (String, Option<String>)> {
     let (mut group, mut flags) = (String::new(), BTreeMap::new());
     for line in help.lines() {
         if let Some(title) = line.strip_suffix(':').filter(|_| !line.starts_with(' ')) {
@@ -162,7 +162,7 @@ fn listed(help: &str) -> BTreeMap<String, (String, Option<String>)> {
     flags
 }
 
-fn etcds() -> BTreeMap<String, (String, Option<String>)> {
+fn etcd_flags() -> BTreeMap<String, (String, Option<String>)> {
     let (mut group, mut flags) = (String::new(), BTreeMap::new());
     for line in include_str!("etcd-3.7.4.txt").lines() {
         match line
@@ -185,8 +185,8 @@ fn etcds() -> BTreeMap<String, (String, Option<String>)> {
 
 #[test]
 fn help_has_etcds_flags_in_etcds_groups_with_etcds_defaults() {
-    let (ours, mut theirs) = (listed(&super::help::flags_text()), etcds());
-    for name in ONLY_IN_ITS_HELP {
+    let (ours, mut theirs) = (parse_help(&super::help::flags_text()), etcd_flags());
+    for name in ONLY_IN_ETCD_HELP {
         assert!(theirs.remove(name).is_some(), "{name}");
         let outcome = super::parse(&[format!("--{name}=a")], &[]);
         assert!(matches!(outcome, super::Outcome::Misused(_)), "{name}");
@@ -194,28 +194,28 @@ fn help_has_etcds_flags_in_etcds_groups_with_etcds_defaults() {
     let names = |flags: &BTreeMap<_, _>| flags.keys().cloned().collect::<BTreeSet<String>>();
     let missing: Vec<_> = names(&theirs).difference(&names(&ours)).cloned().collect();
     assert_eq!(missing, [""; 0], "etcd has them");
-    let is_own = |name: &str| {
+    let is_quorate_only = |name: &str| {
         super::flags::find(name)
             .is_some_and(|it| matches!(it.section, Section::Backup | Section::Policies))
     };
-    let (ours_alone, theirs_alone) = (names(&ours), names(&theirs));
-    let added = ours_alone.difference(&theirs_alone).cloned();
-    let added: Vec<_> = added.filter(|name| !is_own(name)).collect();
-    assert_eq!(added, NAMED_ELSEWHERE, "etcd has them not");
+    let (our_names, etcd_names) = (names(&ours), names(&theirs));
+    let added = our_names.difference(&etcd_names).cloned();
+    let added: Vec<_> = added.filter(|name| !is_quorate_only(name)).collect();
+    assert_eq!(added, ONLY_IN_ETCD_USAGE, "etcd has them not");
     for (name, (group, default)) in &theirs {
         let (our_group, our_default) = &ours[name];
-        let differs = ELSEWHERE
+        let differs = REGROUPED_FLAGS
             .iter()
-            .any(|(flag, there)| flag == name && there == group);
+            .any(|(flag, etcd_group)| flag == name && etcd_group == group);
         assert!(
             our_group == group || differs,
             "{name}: {our_group:?}, etcd {group:?}"
         );
         let Some(default) = default else { continue };
-        let holds = SAID_OTHERWISE
+        let actual = MISSTATED_DEFAULTS
             .iter()
-            .find(|(flag, said, _)| flag == name && said == default)
-            .map_or(default.as_str(), |(_, _, holds)| holds);
-        assert_eq!(our_default.as_deref(), Some(holds), "{name}");
+            .find(|(flag, stated, _)| flag == name && stated == default)
+            .map_or(default.as_str(), |(_, _, actual)| actual);
+        assert_eq!(our_default.as_deref(), Some(actual), "{name}");
     }
 }

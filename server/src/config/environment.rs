@@ -1,7 +1,7 @@
 //! The environment, by etcd's rules: a variable for each flag, under two prefixes, and never in a flag's way.
 
 use super::flags::{FLAGS, Flag, Section, find};
-use super::former::find_variable;
+use super::legacy::find_variable;
 use super::notice::Notice;
 use super::settings::Settings;
 
@@ -10,18 +10,18 @@ pub(super) const PREFIXES: [&str; 2] = ["ETCD_", "QUORATE_"];
 
 /// Whether the variable is one of the flag's. What etcd does not have must not begin because of a variable that is there
 /// for something else: it takes our prefix alone.
-fn is_variable(name: &str, flag: &Flag) -> bool {
+fn is_variable_for(name: &str, flag: &Flag) -> bool {
     let prefixes = match flag.section {
         Section::Backup | Section::Policies => &PREFIXES[1..],
         _ => &PREFIXES,
     };
     prefixes
         .iter()
-        .any(|prefix| name.strip_prefix(prefix) == Some(variable(flag.name).as_str()))
+        .any(|prefix| name.strip_prefix(prefix) == Some(variable_name(flag.name).as_str()))
 }
 
 /// The variable of a flag, without its prefix.
-pub(super) fn variable(flag_name: &str) -> String {
+pub(super) fn variable_name(flag_name: &str) -> String {
     flag_name.to_ascii_uppercase().replace('-', "_")
 }
 
@@ -33,7 +33,7 @@ pub(super) fn value_of<'a>(
     let flag = find(flag_name).expect("flags are named by the table");
     let mut found = environment
         .iter()
-        .filter(|(name, value)| !value.is_empty() && is_variable(name, flag))
+        .filter(|(name, value)| !value.is_empty() && is_variable_for(name, flag))
         .map(|(name, value)| (name.as_str(), value.as_str()));
     let Some(first) = found.next() else {
         return Ok(None);
@@ -53,7 +53,7 @@ pub(super) fn value_of<'a>(
 
 /// Why the environment was refused.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum BadEnvironment {
+pub(super) enum EnvironmentError {
     /// A variable and a flag say the same thing: etcd ends at once.
     Shadowed(String),
     /// An ordinary error.
@@ -65,7 +65,7 @@ pub(super) fn apply(
     settings: &mut Settings,
     environment: &[(String, String)],
     notices: &mut Vec<Notice>,
-) -> Result<(), BadEnvironment> {
+) -> Result<(), EnvironmentError> {
     let from_flags = settings.clone();
     let mut result = Ok(());
     for flag in FLAGS.iter().filter(|flag| !from_flags.is_set(flag.name)) {
@@ -76,39 +76,39 @@ pub(super) fn apply(
                     "recognized and used environment variable",
                     vec![
                         ("variable-name", name.to_owned()),
-                        ("variable-value", shown(name, value).to_owned()),
+                        ("variable-value", redact(name, value).to_owned()),
                     ],
                 )),
                 Err(reason) => {
-                    result = Err(BadEnvironment::Value(format!(
+                    result = Err(EnvironmentError::Value(format!(
                         "invalid value {value:?} for {name}: {reason}"
                     )));
                 }
             },
-            Err(conflict) => result = Err(BadEnvironment::Value(conflict)),
+            Err(conflict) => result = Err(EnvironmentError::Value(conflict)),
         }
     }
     for (name, value) in environment {
         let Some(suffix) = PREFIXES.iter().find_map(|prefix| name.strip_prefix(prefix)) else {
             continue;
         };
-        let flag = FLAGS.iter().find(|flag| is_variable(name, flag));
+        let flag = FLAGS.iter().find(|flag| is_variable_for(name, flag));
         // etcd sees even an empty variable in the way of a flag.
         if flag.is_some_and(|flag| from_flags.is_set(flag.name)) {
-            return Err(BadEnvironment::Shadowed(name.clone()));
+            return Err(EnvironmentError::Shadowed(name.clone()));
         }
-        if let Some(former) = find_variable(suffix)
-            && let Some(Ok(read)) = former.parse(value)
+        if let Some(legacy) = find_variable(suffix)
+            && let Some(Ok(parsed)) = legacy.parse(value)
             && !value.is_empty()
         {
             // A flag says it better, under whatever name.
-            if !from_flags.is_former_set(former) {
-                settings.set_former(former, read);
+            if !from_flags.is_legacy_set(legacy) {
+                settings.set_legacy(legacy, parsed);
             }
             continue;
         }
         if flag.is_none() || value.is_empty() {
-            let text = format!("{name}={}", shown(name, value));
+            let text = format!("{name}={}", redact(name, value));
             notices.push(Notice::warn(
                 "unrecognized environment variable",
                 vec![("environment-variable", text)],
@@ -119,7 +119,7 @@ pub(super) fn apply(
 }
 
 /// A value as the log may show it: images keep passwords for their scripts in variables that reach the server too.
-fn shown<'a>(name: &str, value: &'a str) -> &'a str {
+fn redact<'a>(name: &str, value: &'a str) -> &'a str {
     if name.contains("PASSWORD") && !value.is_empty() {
         return "***";
     }
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn both_prefixes_name_a_flag_and_must_not_disagree() {
+    fn both_prefixes_set_a_flag_and_must_agree() {
         let mut notices = Vec::new();
         let mut settings = flags("--data-dir=d");
         let environment = variables(&[
@@ -172,7 +172,7 @@ mod tests {
         let environment = variables(&[("QUORATE_NAME", "b"), ("ETCD_NAME", "a")]);
         assert_eq!(
             apply(&mut flags(""), &environment, &mut notices),
-            Err(BadEnvironment::Value(
+            Err(EnvironmentError::Value(
                 "environment variables ETCD_NAME and QUORATE_NAME are set to different values"
                     .to_owned()
             ))
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn a_variable_in_the_way_of_a_flag_is_fatal_for_either_prefix() {
+    fn variable_shadowed_by_a_flag_is_fatal_for_either_prefix() {
         for name in ["ETCD_NAME", "QUORATE_NAME"] {
             assert_eq!(
                 apply(
@@ -188,7 +188,7 @@ mod tests {
                     &variables(&[(name, "a")]),
                     &mut Vec::new()
                 ),
-                Err(BadEnvironment::Shadowed(name.to_owned()))
+                Err(EnvironmentError::Shadowed(name.to_owned()))
             );
         }
     }
@@ -229,7 +229,7 @@ mod tests {
                 &variables(&[("ETCD_HEARTBEAT_INTERVAL", "x")]),
                 &mut Vec::new()
             ),
-            Err(BadEnvironment::Value(
+            Err(EnvironmentError::Value(
                 "invalid value \"x\" for ETCD_HEARTBEAT_INTERVAL: parse error".to_owned()
             ))
         );

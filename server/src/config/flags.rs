@@ -168,14 +168,14 @@ const fn obsolete(name: &'static str) -> Flag {
 }
 
 /// What `--log-rotation-config-json` is unless set.
-const ROTATION: &str =
+const LOG_ROTATION_DEFAULT: &str =
     r#"{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}"#;
 
 const NO_BOLT: &str = "data is in memory, not in bbolt";
 /// See `--downgrade-check-time`.
-const NEVER_DOWN: &str = "a downgrade ends as soon as all members run the target version";
-const BY_VOLUME: &str = "checkpoints depend on WAL size, not entry count";
-const IN_SLICES: &str = "compaction paces itself";
+const NO_DOWNGRADE_POLLING: &str = "a downgrade ends as soon as all members run the target version";
+const SIZE_BASED_CHECKPOINTS: &str = "checkpoints depend on WAL size, not entry count";
+const SELF_PACED_COMPACTION: &str = "compaction paces itself";
 
 /// Every flag of etcd 3.7 in the order of its help text, and our own.
 #[rustfmt::skip]
@@ -183,7 +183,7 @@ pub(crate) const FLAGS: &[Flag] = &[
     member("name", Text, "default", Works, "Name of this member; must be unique in the cluster."),
     member("data-dir", Text, "", Works, "Path to the data directory."),
     member("wal-dir", Text, "", Works, "Path to a dedicated WAL directory. By default the WAL is in the data directory."),
-    member("snapshot-count", U64, "10000", NoEffect(BY_VOLUME), "Number of committed entries between snapshots."),
+    member("snapshot-count", U64, "10000", NoEffect(SIZE_BASED_CHECKPOINTS), "Number of committed entries between snapshots."),
     member("heartbeat-interval", U64, "100", Works, "Interval between Raft heartbeats, in milliseconds."),
     member("election-timeout", U64, "1000", Works, "Time without a heartbeat before a follower starts an election, in milliseconds."),
     member("initial-election-tick-advance", Bool, "true", Works, "Shorten the first election timeout after startup to elect a leader sooner."),
@@ -277,7 +277,7 @@ pub(crate) const FLAGS: &[Flag] = &[
     logging("log-level", Text, "info", Works, "Minimum level to log: debug, info, warn, error, panic or fatal."),
     logging("log-format", Text, "json", Works, "Log format: json or console."),
     logging("enable-log-rotation", Bool, "false", Works, "Rotate the log file given in --log-outputs when it reaches its maximum size."),
-    logging("log-rotation-config-json", Text, ROTATION, Works, "Log rotation settings: file size (MB), retention (days), files to keep, local time in names, compression."),
+    logging("log-rotation-config-json", Text, LOG_ROTATION_DEFAULT, Works, "Log rotation settings: file size (MB), retention (days), files to keep, local time in names, compression."),
     logging("warning-unary-request-duration", Duration, "300ms", Works, "Log a warning for each unary request that takes longer than this."),
 
     tracing("enable-distributed-tracing", Bool, "false", "Export OpenTelemetry traces to a collector."),
@@ -288,10 +288,10 @@ pub(crate) const FLAGS: &[Flag] = &[
 
     feature("corrupt-check-time", Duration, "0s", Works, "Interval between corruption checks, which compare data hashes across members (0 to disable)."),
     feature("compact-hash-check-time", Duration, "1m", Works, "Interval between comparisons of the members' compaction hashes (needs the CompactHashCheck gate)."),
-    feature("compaction-batch-limit", Signed, "0", NoEffect(IN_SLICES), "Maximum number of revisions per compaction batch (0 for 1000)."),
-    feature("compaction-sleep-interval", Duration, "0s", NoEffect(IN_SLICES), "Pause between compaction batches (0 for 10ms)."),
+    feature("compaction-batch-limit", Signed, "0", NoEffect(SELF_PACED_COMPACTION), "Maximum number of revisions per compaction batch (0 for 1000)."),
+    feature("compaction-sleep-interval", Duration, "0s", NoEffect(SELF_PACED_COMPACTION), "Pause between compaction batches (0 for 10ms)."),
     feature("watch-progress-notify-interval", Duration, "0s", Works, "Interval between watch progress notifications (0 for 10m)."),
-    feature("downgrade-check-time", Duration, "5s", NoEffect(NEVER_DOWN), "Interval between downgrade status checks."),
+    feature("downgrade-check-time", Duration, "5s", NoEffect(NO_DOWNGRADE_POLLING), "Interval between downgrade status checks."),
     feature("warning-apply-duration", Duration, "100ms", Works, "Log a warning for each entry that takes longer than this to apply."),
     feature("bootstrap-defrag-threshold-megabytes", U64, "0", NoEffect(NO_BOLT), "Defragment at startup if that would free at least this many megabytes."),
     feature("max-learners", Signed, "1", Works, "Maximum number of learners in the cluster."),

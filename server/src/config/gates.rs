@@ -116,7 +116,7 @@ impl FeatureGates {
                 None => return Err(format!("missing bool value for {}", pair.trim())),
             };
             let on = parse_bool(value)
-                .map_err(|misread| format!("invalid value of {name}={value}, err: {misread}"))?;
+                .map_err(|error| format!("invalid value of {name}={value}, err: {error}"))?;
             let gate = GATES.iter().find(|gate| gate.name == name);
             pairs.insert(
                 gate.ok_or_else(|| format!("unrecognized feature gate: {name}"))?
@@ -170,7 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_group_switches_the_unset_gates_of_its_stage() {
+    fn all_alpha_and_all_beta_set_only_unset_gates() {
         let mut gates = FeatureGates::default();
         gates.merge("AllAlpha=true,PriorityRequest=false").unwrap();
         assert!(gates.enabled("LeaseCheckpoint") && !gates.enabled("PriorityRequest"));
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_gates_are_refused_in_etcds_words() {
+    fn invalid_gates_produce_etcds_error_messages() {
         for (text, want) in [
             ("x=true", "unrecognized feature gate: x"),
             ("AllAlpha", "missing bool value for AllAlpha"),

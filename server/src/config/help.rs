@@ -67,14 +67,14 @@ pub(super) fn flags_text() -> String {
             } else {
                 flag.default
             };
-            let remark = match flag.support {
+            let suffix = match flag.support {
                 Support::NotYet => " Not supported yet.".to_owned(),
                 Support::NoEffect(reason) => format!(" No effect: {reason}."),
                 Support::Works | Support::Obsolete => String::new(),
             };
             write!(
                 text,
-                "  --{} '{default}'\n    {}{remark}\n",
+                "  --{} '{default}'\n    {}{suffix}\n",
                 flag.name, flag.help
             )
             .expect("a string takes all");
@@ -90,14 +90,14 @@ fn gates_text() -> String {
     let mut text = String::new();
     for gate in &GATES {
         let stage = gate.stage.label();
-        let remark = if gate.support == Support::NotYet {
+        let suffix = if gate.support == Support::NotYet {
             ", not supported yet"
         } else {
             ""
         };
         writeln!(
             text,
-            "    {}=true|false ({stage} default={}{remark})",
+            "    {}=true|false ({stage} default={}{suffix})",
             gate.name, gate.default
         )
         .expect("a string takes all");

@@ -16,7 +16,7 @@ const MEGABYTE: u64 = 1 << 20;
 const MEGABYTES_DEFAULT: u64 = 100;
 
 /// All outputs but this one are for nothing when it is among them.
-const DISCARD: &str = "/dev/null";
+const DEV_NULL: &str = "/dev/null";
 const JOURNAL: &str = "systemd/journal";
 
 /// Reads and checks the log's settings.
@@ -34,8 +34,8 @@ pub(super) fn log_config(settings: &Settings) -> Result<LogConfig, ConfigError> 
         return Err("multi logoutput for \"default\" is not supported yet".into());
     }
     let rotated = if settings.bool("enable-log-rotation") {
-        check_rotated(&outputs)?;
-        Some(rotation(&settings.text("log-rotation-config-json"))?)
+        check_rotation_outputs(&outputs)?;
+        Some(parse_rotation(&settings.text("log-rotation-config-json"))?)
     } else {
         None
     };
@@ -49,14 +49,14 @@ pub(super) fn log_config(settings: &Settings) -> Result<LogConfig, ConfigError> 
         .into());
     }
     Ok(LogConfig {
-        level: level(&settings.text("log-level"))?,
-        console: console(&settings.text("log-format"))?,
-        outputs: places(outputs),
+        level: parse_level(&settings.text("log-level"))?,
+        console: is_console_format(&settings.text("log-format"))?,
+        outputs: parse_outputs(outputs),
         rotation: rotated,
     })
 }
 
-fn level(text: &str) -> Result<LogLevel, ConfigError> {
+fn parse_level(text: &str) -> Result<LogLevel, ConfigError> {
     Ok(match text.to_ascii_lowercase().as_str() {
         "debug" => LogLevel::Debug,
         "info" | "" => LogLevel::Info,
@@ -68,7 +68,7 @@ fn level(text: &str) -> Result<LogLevel, ConfigError> {
     })
 }
 
-fn console(format: &str) -> Result<bool, ConfigError> {
+fn is_console_format(format: &str) -> Result<bool, ConfigError> {
     match format {
         "json" | "" => Ok(false),
         "console" => Ok(true),
@@ -76,28 +76,28 @@ fn console(format: &str) -> Result<bool, ConfigError> {
     }
 }
 
-fn places(outputs: Vec<String>) -> Vec<LogOutput> {
-    if outputs.iter().any(|output| output == DISCARD) {
-        return vec![LogOutput::File(PathBuf::from(DISCARD))];
+fn parse_outputs(outputs: Vec<String>) -> Vec<LogOutput> {
+    if outputs.iter().any(|output| output == DEV_NULL) {
+        return vec![LogOutput::File(PathBuf::from(DEV_NULL))];
     }
-    let mut places = Vec::new();
+    let mut parsed = Vec::new();
     for output in outputs {
-        let place = match output.as_str() {
+        let destination = match output.as_str() {
             "default" | "stderr" => LogOutput::Stderr,
             "stdout" => LogOutput::Stdout,
             JOURNAL => LogOutput::Journal,
             path => LogOutput::File(PathBuf::from(path)),
         };
         // A configuration file may name a place twice.
-        if !places.contains(&place) {
-            places.push(place);
+        if !parsed.contains(&destination) {
+            parsed.push(destination);
         }
     }
-    places
+    parsed
 }
 
 /// One file at most can be rotated, and something else must be there if there is none.
-fn check_rotated(outputs: &[String]) -> Result<(), ConfigError> {
+fn check_rotation_outputs(outputs: &[String]) -> Result<(), ConfigError> {
     let files = outputs
         .iter()
         .filter(|output| !matches!(output.as_str(), "default" | "stderr" | "stdout"))
@@ -112,14 +112,14 @@ fn check_rotated(outputs: &[String]) -> Result<(), ConfigError> {
 }
 
 /// Reads the JSON of the flag. Unknown keys are left alone, and a file's name among them.
-fn rotation(text: &str) -> Result<Rotation, ConfigError> {
+fn parse_rotation(text: &str) -> Result<Rotation, ConfigError> {
     let value: Value = serde_json::from_str(text)
         .map_err(|error| format!("improperly formatted log rotation config: {error}"))?;
     let keys = match value {
         Value::Object(keys) => keys,
         Value::Null => serde_json::Map::new(),
         other => {
-            let kind = kind(&other);
+            let kind = json_type_name(&other);
             return Err(format!(
                 "invalid log rotation config: json: cannot unmarshal {kind} into Go value of type \
                      embed.logRotationConfig"
@@ -131,11 +131,11 @@ fn rotation(text: &str) -> Result<Rotation, ConfigError> {
     let (mut local_time, mut compress) = (false, false);
     for (key, value) in &keys {
         match key.to_ascii_lowercase().as_str() {
-            "maxsize" => megabytes = number("maxsize", value)?,
-            "maxage" => age_days = number("maxage", value)?,
-            "maxbackups" => backups = number("maxbackups", value)?,
-            "localtime" => local_time = switch("localtime", value)?,
-            "compress" => compress = switch("compress", value)?,
+            "maxsize" => megabytes = json_integer("maxsize", value)?,
+            "maxage" => age_days = json_integer("maxage", value)?,
+            "maxbackups" => backups = json_integer("maxbackups", value)?,
+            "localtime" => local_time = json_bool("localtime", value)?,
+            "compress" => compress = json_bool("compress", value)?,
             _ => {}
         }
     }
@@ -156,34 +156,34 @@ fn rotation(text: &str) -> Result<Rotation, ConfigError> {
     })
 }
 
-fn number(key: &str, value: &Value) -> Result<i64, ConfigError> {
+fn json_integer(key: &str, value: &Value) -> Result<i64, ConfigError> {
     match value {
         Value::Null => Ok(0),
         Value::Number(number) => number
             .as_i64()
-            .ok_or_else(|| misfit(&format!("number {number}"), key, "int")),
-        other => Err(misfit(kind(other), key, "int")),
+            .ok_or_else(|| type_mismatch(&format!("number {number}"), key, "int")),
+        other => Err(type_mismatch(json_type_name(other), key, "int")),
     }
 }
 
-fn switch(key: &str, value: &Value) -> Result<bool, ConfigError> {
+fn json_bool(key: &str, value: &Value) -> Result<bool, ConfigError> {
     match value {
         Value::Null => Ok(false),
         Value::Bool(on) => Ok(*on),
-        other => Err(misfit(kind(other), key, "bool")),
+        other => Err(type_mismatch(json_type_name(other), key, "bool")),
     }
 }
 
 /// In the words of Go's library, which tools look for.
-fn misfit(found: &str, key: &str, wanted: &str) -> ConfigError {
+fn type_mismatch(found: &str, key: &str, expected: &str) -> ConfigError {
     format!(
         "invalid log rotation config: json: cannot unmarshal {found} into Go struct field \
-         logRotationConfig.Logger.{key} of type {wanted}"
+         logRotationConfig.Logger.{key} of type {expected}"
     )
     .into()
 }
 
-fn kind(value: &Value) -> &'static str {
+fn json_type_name(value: &Value) -> &'static str {
     match value {
         Value::Null => "null",
         Value::Bool(_) => "bool",
@@ -199,7 +199,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_not_said_of_a_rotation_is_lumberjacks_default() {
+    fn omitted_rotation_keys_use_lumberjacks_defaults() {
         let default = Rotation {
             bytes_max: 100 << 20,
             age_days_max: 0,
@@ -215,12 +215,12 @@ mod tests {
             "null",
             r#"{"maxsize": null, "filename": "x", "nosuch": [1], "maxage": -1}"#,
         ] {
-            assert_eq!(rotation(text), Ok(default), "{text}");
+            assert_eq!(parse_rotation(text), Ok(default), "{text}");
         }
         let all =
             r#"{"MaxSize": 1, "maxage": 2, "maxbackups": 3, "localtime": true, "compress": true}"#;
         assert_eq!(
-            rotation(all),
+            parse_rotation(all),
             Ok(Rotation {
                 bytes_max: 1 << 20,
                 age_days_max: 2,
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_rotations_are_refused_in_etcds_words() {
+    fn invalid_rotation_config_produces_etcds_error_messages() {
         let field = "invalid log rotation config: json: cannot unmarshal";
         for (text, want) in [
             (
@@ -268,10 +268,10 @@ mod tests {
                 "invalid log rotation config: maxsize must not be negative".to_owned(),
             ),
         ] {
-            assert_eq!(rotation(text).unwrap_err().0, want, "{text}");
+            assert_eq!(parse_rotation(text).unwrap_err().0, want, "{text}");
         }
         for text in ["", "maxsize=1", r#"{"maxsize": 1"#, r#"{"maxsize": 1}}"#] {
-            let error = rotation(text).unwrap_err().0;
+            let error = parse_rotation(text).unwrap_err().0;
             let (before, _) = error.split_once(": ").unwrap();
             assert_eq!(before, "improperly formatted log rotation config", "{text}");
         }

@@ -17,8 +17,8 @@ use super::Tracing;
 use super::checks::{self, Origin};
 use super::settings::Settings;
 use super::{
-    Announced, ByDns, ConfigError, Discovery, FeatureGates, LogConfig, LogLevel, Notice, Url,
-    logging,
+    ConfigError, Discovery, FeatureGates, LogConfig, LogLevel, LoggedFlags, Notice, SrvDiscovery,
+    Url, logging,
 };
 use crate::retention::Retention;
 
@@ -54,7 +54,7 @@ pub struct Config {
     /// Where the other first members are found, if the flags do not name them.
     pub discovery: Option<Discovery>,
     /// Where DNS lists the members of a new cluster, if it does.
-    pub by_dns: Option<ByDns>,
+    pub by_dns: Option<SrvDiscovery>,
     /// Whether all other members are lost, and this one is to go on without them.
     pub force_new_cluster: bool,
 
@@ -145,7 +145,7 @@ pub struct Config {
     pub backups: Option<Backups>,
 
     /// Flags that are only spoken of.
-    pub announced: Announced,
+    pub announced: LoggedFlags,
     /// What should be logged about the configuration once there is a log.
     pub notices: Vec<Notice>,
 }
@@ -190,7 +190,7 @@ impl Config {
             joins_existing_cluster: settings.text("initial-cluster-state") == "existing",
             initial_cluster_token: settings.text("initial-cluster-token"),
             discovery: Discovery::new(settings),
-            by_dns: ByDns::new(settings),
+            by_dns: SrvDiscovery::new(settings),
             force_new_cluster: settings.bool("force-new-cluster"),
             unsafe_no_fsync: settings.bool("unsafe-no-fsync"),
             memory_mlock: settings.bool("memory-mlock"),
@@ -212,16 +212,16 @@ impl Config {
                 0 => QUOTA_BYTES_DEFAULT,
                 bytes => bytes,
             },
-            max_txn_ops: bounded(settings.unsigned("max-txn-ops")),
-            max_request_bytes: bounded(settings.unsigned("max-request-bytes")),
+            max_txn_ops: saturating_usize(settings.unsigned("max-txn-ops")),
+            max_request_bytes: saturating_usize(settings.unsigned("max-request-bytes")),
             max_concurrent_streams: u32::try_from(settings.unsigned("max-concurrent-streams"))
                 .expect("the table bounds it"),
             grpc_keepalive_interval: positive(settings.duration("grpc-keepalive-interval")),
             grpc_keepalive_timeout: positive(settings.duration("grpc-keepalive-timeout")),
             #[cfg(not(madsim))]
-            client_security: Security::of_clients(settings)?,
+            client_security: Security::for_clients(settings)?,
             #[cfg(not(madsim))]
-            peer_security: Security::of_peers(settings)?,
+            peer_security: Security::for_peers(settings)?,
             raft_read_timeout: peer_timeout(settings.duration("raft-read-timeout")),
             raft_write_timeout: peer_timeout(settings.duration("raft-write-timeout")),
             socket_reuse_port: settings.bool("socket-reuse-port"),
@@ -252,7 +252,7 @@ impl Config {
             tracing: Tracing::new(settings),
             #[cfg(not(madsim))]
             backups: Backups::new(settings)?,
-            announced: Announced::new(settings),
+            announced: LoggedFlags::new(settings),
             notices,
             name,
         };
@@ -270,7 +270,7 @@ impl Config {
         }
         config.set_bcrypt_cost(settings.unsigned("bcrypt-cost"));
         config.advertise_default_host(default_host);
-        config.begin_discovery();
+        config.prepare_discovery();
         Ok(config)
     }
 
@@ -333,7 +333,7 @@ fn policies(settings: &Settings) -> Policies {
     }
 }
 
-fn bounded(number: u64) -> usize {
+fn saturating_usize(number: u64) -> usize {
     usize::try_from(number).unwrap_or(usize::MAX)
 }
 
@@ -354,6 +354,6 @@ pub(super) fn positive(nanoseconds: i64) -> Option<Duration> {
 
 /// Reads a positive duration as Go writes it, for options inside of a flag.
 pub(crate) fn go_duration(text: &str) -> Result<Duration, String> {
-    let nanoseconds = duration::parse(text).map_err(|misread| misread.in_brief().to_owned())?;
+    let nanoseconds = duration::parse(text).map_err(|error| error.short_reason().to_owned())?;
     positive(nanoseconds).ok_or_else(|| format!("the TTL must be positive, got {text}"))
 }

@@ -11,7 +11,6 @@
 //!                                                └─ Refused(Refusal) a log line, exit 1
 //! ```
 
-mod announced;
 #[cfg(not(madsim))]
 mod backups;
 mod bootstrap;
@@ -24,9 +23,10 @@ mod environment;
 mod error;
 mod file;
 mod flags;
-mod former;
 mod gates;
 mod help;
+mod legacy;
+mod logged_flags;
 mod logging;
 mod member;
 mod notice;
@@ -38,26 +38,27 @@ mod sources;
 mod tracing;
 mod url;
 
-pub use self::announced::Announced;
 #[cfg(not(madsim))]
 pub use self::backups::Backups;
 pub use self::bootstrap::{default_host, resolve};
-pub use self::discovery::{ByDns, Discovery};
+pub use self::discovery::{Discovery, SrvDiscovery};
 pub use self::error::ConfigError;
 pub use self::flags::Support;
 pub use self::gates::{FeatureGates, GATES, Gate, Stage};
 pub use self::help::version_text;
+pub use self::logged_flags::LoggedFlags;
 pub use self::member::Config;
 pub(crate) use self::member::go_duration;
 pub use self::notice::{Notice, NoticeLevel};
 #[cfg(not(madsim))]
 pub use self::security::{Security, Security as ClientSecurity, Security as PeerSecurity};
-pub use self::sources::{Outcome, Refusal, parse};
+pub use self::sources::{ConfigRejection, Outcome, parse};
 #[cfg(not(madsim))]
 pub use self::tracing::Tracing;
 pub(crate) use self::url::parse_cluster;
 pub use self::url::{Scheme, Url, texts};
 
+pub use crate::compat::config::*;
 pub use quorate_daemon::log::{LogConfig, LogLevel, LogOutput, Rotation};
 /// A duration as Go prints it, for log fields: `1h15m0s`, `300ms`.
 pub use quorate_etcd_cli::go::duration::format as duration_text;

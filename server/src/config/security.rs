@@ -19,7 +19,7 @@ pub struct Security {
 
 impl Security {
     /// TLS with clients.
-    pub(super) fn of_clients(settings: &Settings) -> Result<Self, ConfigError> {
+    pub(super) fn for_clients(settings: &Settings) -> Result<Self, ConfigError> {
         let mut security = Self::new(settings, "")?;
         security.info.crl_file = settings.text("client-crl-file");
         security.info.allowed_hostnames = settings.list("client-cert-allowed-hostname");
@@ -27,7 +27,7 @@ impl Security {
     }
 
     /// TLS between members.
-    pub(super) fn of_peers(settings: &Settings) -> Result<Self, ConfigError> {
+    pub(super) fn for_peers(settings: &Settings) -> Result<Self, ConfigError> {
         let mut security = Self::new(settings, "peer-")?;
         let info = &mut security.info;
         info.crl_file = settings.text("peer-crl-file");

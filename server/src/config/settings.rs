@@ -5,11 +5,11 @@
 use std::collections::BTreeMap;
 
 use quorate_etcd_cli::go::number::{parse_bool, parse_int, parse_uint};
-use quorate_etcd_cli::go::{Misread, duration};
+use quorate_etcd_cli::go::{GoParseError, duration};
 
 use super::flags::{FLAGS, Flag, Kind, find};
-use super::former::Former;
 use super::gates::FeatureGates;
+use super::legacy::LegacyFlag;
 use super::notice::Notice;
 use super::url::Url;
 
@@ -32,7 +32,7 @@ impl Value {
     /// Reads `text` as a value of `flag`.
     pub(super) fn parse(flag: &Flag, text: &str) -> Result<Self, String> {
         let list = || text.split(',').map(str::to_owned).collect::<Vec<_>>();
-        let brief = |misread: Misread| misread.in_brief();
+        let brief = |error: GoParseError| error.short_reason();
         Ok(match flag.kind {
             Kind::Text => Self::Text(text.to_owned()),
             Kind::Bool => Self::Bool(parse_bool(text).map_err(brief)?),
@@ -81,7 +81,7 @@ impl Value {
 pub(super) struct Settings {
     values: BTreeMap<&'static str, Value>,
     /// Flags of older versions, in the order in which they were given; see [`Settings::adopt_former`].
-    former: Vec<(&'static Former, Value)>,
+    legacy_values: Vec<(&'static LegacyFlag, Value)>,
 }
 
 impl Settings {
@@ -100,16 +100,16 @@ impl Settings {
     }
 
     /// Sets a flag only if it was not given.
-    pub(super) fn set_unless_set(&mut self, flag: &'static Flag, value: Value) -> bool {
-        let is_free = !self.values.contains_key(flag.name);
-        if is_free {
+    pub(super) fn set_if_unset(&mut self, flag: &'static Flag, value: Value) -> bool {
+        let was_unset = !self.values.contains_key(flag.name);
+        if was_unset {
             self.set_value(flag, value);
         }
-        is_free
+        was_unset
     }
 
     /// Sets gates as if they had been set before those that are.
-    pub(super) fn set_gates_before(&mut self, text: &str) {
+    pub(super) fn prepend_gates(&mut self, text: &str) {
         let mut gates = FeatureGates::default();
         for text in [text, &self.gates().to_string()] {
             gates.merge(text).expect("they were read before");
@@ -118,20 +118,20 @@ impl Settings {
     }
 
     /// Remembers a flag of older versions.
-    pub(super) fn set_former(&mut self, former: &'static Former, value: Value) {
-        self.former.retain(|(other, _)| *other != former);
-        self.former.push((former, value));
+    pub(super) fn set_legacy(&mut self, legacy: &'static LegacyFlag, value: Value) {
+        self.legacy_values.retain(|(other, _)| *other != legacy);
+        self.legacy_values.push((legacy, value));
     }
 
     /// Whether a flag of older versions was given.
-    pub(super) fn is_former_set(&self, former: &Former) -> bool {
-        self.former.iter().any(|(other, _)| *other == former)
+    pub(super) fn is_legacy_set(&self, legacy: &LegacyFlag) -> bool {
+        self.legacy_values.iter().any(|(other, _)| *other == legacy)
     }
 
     /// Gives the values of flags of older versions to their successors, once all others are known.
-    pub(super) fn adopt_former(&mut self, notices: &mut Vec<Notice>) {
-        for (former, value) in std::mem::take(&mut self.former) {
-            former.adopt(value, self, notices);
+    pub(super) fn apply_legacy(&mut self, notices: &mut Vec<Notice>) {
+        for (legacy, value) in std::mem::take(&mut self.legacy_values) {
+            legacy.apply(value, self, notices);
         }
     }
 
@@ -228,7 +228,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_default_is_a_value_of_its_flag() {
+    fn flag_defaults_parse_and_names_are_unique() {
         for flag in FLAGS {
             Value::default_of(flag);
             assert_eq!(

@@ -2,7 +2,7 @@
 
 use super::checks::{self, Origin};
 use super::command_line::{self, CommandLine};
-use super::environment::{self, BadEnvironment, PREFIXES};
+use super::environment::{self, EnvironmentError, PREFIXES};
 use super::settings::Settings;
 use super::{Config, ConfigError, Notice, default_host, file, help, version_text};
 
@@ -16,12 +16,12 @@ pub enum Outcome {
     /// Print to standard error and exit with 2: no such flag or value.
     Misused(String),
     /// Log it and exit with 1.
-    Refused(Refusal),
+    Refused(ConfigRejection),
 }
 
 /// A configuration that cannot be run.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Refusal {
+pub struct ConfigRejection {
     /// What is wrong.
     pub error: ConfigError,
     /// A variable that a flag shadows: etcd then logs a line of its own.
@@ -42,11 +42,13 @@ pub fn parse(arguments: &[String], environment: &[(String, String)]) -> Outcome 
         CommandLine::Flags(settings) if settings.bool("version") => {
             return Outcome::Print(version_text());
         }
-        CommandLine::Free(free) => Err(refuse(format!("{free:?} is not a valid flag"))),
+        CommandLine::Positional(positional) => {
+            Err(reject(format!("{positional:?} is not a valid flag")))
+        }
         CommandLine::Flags(settings) => {
-            run(settings, environment, &mut notices).and_then(|config| {
+            build_config(settings, environment, &mut notices).and_then(|config| {
                 let limit = crate::process::file_descriptor_limit();
-                checks::check_file_descriptors(limit).map_err(refuse)?;
+                checks::check_file_descriptors(limit).map_err(reject)?;
                 Ok(config)
             })
         }
@@ -56,32 +58,35 @@ pub fn parse(arguments: &[String], environment: &[(String, String)]) -> Outcome 
             config.notices.splice(0..0, notices);
             Outcome::Run(Box::new(config))
         }
-        Err(refusal) => Outcome::Refused(Refusal { notices, ..refusal }),
+        Err(rejection) => Outcome::Refused(ConfigRejection {
+            notices,
+            ..rejection
+        }),
     }
 }
 
-fn refuse(error: impl Into<ConfigError>) -> Refusal {
-    Refusal {
+fn reject(error: impl Into<ConfigError>) -> ConfigRejection {
+    ConfigRejection {
         error: error.into(),
         shadowed_variable: None,
         notices: Vec::new(),
     }
 }
 
-fn run(
+fn build_config(
     mut settings: Settings,
     environment: &[(String, String)],
     notices: &mut Vec<Notice>,
-) -> Result<Config, Refusal> {
-    if let Some(path) = config_file(&settings, environment).map_err(refuse)? {
-        let mut settings = file::read(&path, notices).map_err(refuse)?;
-        settings.adopt_former(notices);
-        return Config::new(&settings, Origin::File, default_host).map_err(refuse);
+) -> Result<Config, ConfigRejection> {
+    if let Some(path) = config_file(&settings, environment).map_err(reject)? {
+        let mut settings = file::read(&path, notices).map_err(reject)?;
+        settings.apply_legacy(notices);
+        return Config::new(&settings, Origin::File, default_host).map_err(reject);
     }
     let environment = without_version(environment, notices);
-    environment::apply(&mut settings, &environment, notices).map_err(|bad| match bad {
-        BadEnvironment::Value(message) => refuse(message),
-        BadEnvironment::Shadowed(variable) => Refusal {
+    environment::apply(&mut settings, &environment, notices).map_err(|error| match error {
+        EnvironmentError::Value(message) => reject(message),
+        EnvironmentError::Shadowed(variable) => ConfigRejection {
             error: format!(
                 "environment variable {variable} is shadowed by corresponding command-line flag"
             )
@@ -90,8 +95,8 @@ fn run(
             notices: Vec::new(),
         },
     })?;
-    settings.adopt_former(notices);
-    Config::new(&settings, Origin::CommandLine, default_host).map_err(refuse)
+    settings.apply_legacy(notices);
+    Config::new(&settings, Origin::CommandLine, default_host).map_err(reject)
 }
 
 /// The configuration file that was asked for, if any.

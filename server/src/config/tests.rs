@@ -93,7 +93,7 @@ fn no_flags_give_etcds_defaults() {
 }
 
 #[test]
-fn times_follow_from_heartbeat_and_election() {
+fn timeouts_derive_from_heartbeat_and_election_flags() {
     let config = config("");
     assert_eq!(config.election_ticks, 10);
     assert_eq!(config.request_timeout(), Duration::from_secs(7));
@@ -115,7 +115,7 @@ fn times_follow_from_heartbeat_and_election() {
 }
 
 #[test]
-fn settings_that_do_not_fit_together_are_refused_in_etcds_words() {
+fn invalid_settings_produce_etcds_error_messages() {
     let table = [
         ("foo", "\"foo\" is not a valid flag"),
         ("--name=a foo", "\"foo\" is not a valid flag"),
@@ -282,7 +282,7 @@ fn settings_that_do_not_fit_together_are_refused_in_etcds_words() {
 }
 
 #[test]
-fn every_flag_is_there() {
+fn no_flag_is_unimplemented() {
     for flag in flags::FLAGS {
         assert_ne!(flag.support, Support::NotYet, "--{}", flag.name);
     }
@@ -312,12 +312,12 @@ fn flags_without_effect_are_accepted_and_logged() {
 }
 
 #[test]
-fn what_etcd_says_of_flags_whose_end_is_near_is_said() {
+fn deprecated_flags_log_etcds_messages() {
     let config = config(
         "--name=a --data-dir=d --max-snapshots=10 --v2-deprecation=gone \
          --bootstrap-defrag-threshold-megabytes=1000",
     );
-    let said: Vec<_> = config
+    let messages: Vec<_> = config
         .notices
         .iter()
         .map(|notice| notice.message.as_str())
@@ -328,7 +328,7 @@ fn what_etcd_says_of_flags_whose_end_is_near_is_said() {
          input.",
         "Skipping defragmentation",
     ] {
-        assert!(said.contains(&message), "{message}: {said:?}");
+        assert!(messages.contains(&message), "{message}: {messages:?}");
     }
 }
 
@@ -348,7 +348,7 @@ fn large_requests_and_quotas_are_warned_about() {
 }
 
 #[test]
-fn misuse_prints_the_reason_and_the_usage_and_help_and_version_end_well() {
+fn usage_errors_help_and_version_produce_their_output() {
     let Outcome::Misused(text) = outcome("--nosuch") else {
         panic!()
     };
@@ -395,7 +395,7 @@ fn the_version_variable_of_containers_is_dropped_with_a_warning() {
 }
 
 #[test]
-fn a_shadowed_variable_is_told_apart_from_other_errors() {
+fn shadowed_variable_is_reported_by_name() {
     let environment = [("ETCD_NAME".to_owned(), "a".to_owned())];
     let Outcome::Refused(refusal) = parse(&arguments("--name=b"), &environment) else {
         panic!()
@@ -404,7 +404,7 @@ fn a_shadowed_variable_is_told_apart_from_other_errors() {
 }
 
 #[test]
-fn a_named_member_without_a_cluster_is_its_own() {
+fn initial_cluster_defaults_to_the_named_member() {
     let config = config("--name=a --initial-advertise-peer-urls=http://h:1,http://b:2");
     assert_eq!(config.initial_cluster, "a=http://b:2,a=http://h:1");
     assert_eq!(
@@ -414,7 +414,7 @@ fn a_named_member_without_a_cluster_is_its_own() {
 }
 
 #[test]
-fn a_member_that_listens_everywhere_is_advertised_at_the_machines_address() {
+fn wildcard_listener_advertises_the_host_address() {
     let line = "--name=a --listen-peer-urls=http://0.0.0.0:9 --listen-client-urls=http://0.0.0.0:8 \
                 --advertise-client-urls=http://localhost:2379";
     let CommandLine::Flags(settings) = command_line::parse(&arguments(line)).unwrap() else {
@@ -438,7 +438,7 @@ fn a_member_that_listens_everywhere_is_advertised_at_the_machines_address() {
 }
 
 #[test]
-fn a_new_cluster_must_hold_this_member_where_it_is_advertised() {
+fn initial_cluster_must_list_the_advertised_peer_urls() {
     let refused = |line: &str| {
         config(line)
             .check_bootstrap(|_| Err("no such host".to_owned()))
@@ -476,7 +476,7 @@ fn a_new_cluster_must_hold_this_member_where_it_is_advertised() {
 }
 
 #[test]
-fn two_names_of_one_address_are_the_same_place() {
+fn peer_urls_match_if_they_resolve_to_the_same_address() {
     let config = config(
         "--name=a --initial-cluster=a=http://127.0.0.1:1 --initial-advertise-peer-urls=http://localhost:1",
     );
@@ -521,7 +521,7 @@ fn a_joining_member_must_be_listed() {
 }
 
 #[test]
-fn log_outputs_name_each_place_once() {
+fn log_outputs_are_deduplicated() {
     let log =
         config("--log-outputs=stderr,/tmp/b,stdout,stderr --log-level=warn --log-format=console")
             .log;
@@ -557,9 +557,8 @@ fn log_outputs_of_all_kinds_are_understood() {
 }
 
 #[test]
-fn peers_are_reached_from_the_first_advertised_address_that_others_can_reach_if_that_is_asked_for()
-{
-    let from = |urls: &str, gate: &str| {
+fn set_member_local_addr_uses_the_first_routable_advertised_ip() {
+    let local_address = |urls: &str, gate: &str| {
         let line = format!(
             "--feature-gates=SetMemberLocalAddr={gate} --initial-advertise-peer-urls={urls} --name=a"
         );
@@ -568,19 +567,22 @@ fn peers_are_reached_from_the_first_advertised_address_that_others_can_reach_if_
             .map(|ip| ip.to_string())
     };
     let all = "http://127.0.0.1:1,http://192.168.100.110:1,http://[2001:db8::1]:1,http://b:1";
-    assert_eq!(from(all, "false"), None);
-    assert_eq!(from(all, "true").as_deref(), Some("192.168.100.110"));
+    assert_eq!(local_address(all, "false"), None);
     assert_eq!(
-        from("http://[2001:db8::1]:1,http://b:1", "true").as_deref(),
+        local_address(all, "true").as_deref(),
+        Some("192.168.100.110")
+    );
+    assert_eq!(
+        local_address("http://[2001:db8::1]:1,http://b:1", "true").as_deref(),
         Some("2001:db8::1")
     );
-    for unfit in [
+    for unusable in [
         "http://b:1",
         "http://0.0.0.0:1",
         "http://[::]:1",
         "http://[::1]:1",
         "http://127.0.0.1:1",
     ] {
-        assert_eq!(from(unfit, "true"), None, "{unfit}");
+        assert_eq!(local_address(unusable, "true"), None, "{unusable}");
     }
 }

@@ -10,7 +10,7 @@ const MODE: u32 = 0o700;
 
 /// Creates `path` and its missing parents. With `syncs`, each new name is made durable. A directory
 /// that exists is left alone, so its parent may be read-only or unreadable.
-pub(super) fn create_all(path: &Path, syncs: bool) -> io::Result<()> {
+pub(super) fn create_all(path: &Path, fsync: bool) -> io::Result<()> {
     if path.is_dir() {
         return Ok(());
     }
@@ -22,7 +22,7 @@ pub(super) fn create_all(path: &Path, syncs: bool) -> io::Result<()> {
             continue;
         }
         match DirBuilder::new().mode(MODE).create(&directory) {
-            Ok(()) if syncs => File::open(parent)?.sync_all()?,
+            Ok(()) if fsync => File::open(parent)?.sync_all()?,
             Err(error) if !directory.is_dir() => return Err(explain(&directory, &error)),
             _ => {}
         }

@@ -9,7 +9,7 @@ use memmap2::{Advice, UncheckedAdvice};
 use quorate_core::disk::Content;
 
 use super::mappings::Mapping;
-use super::shrinking;
+use super::truncation;
 
 /// Only of a longer file, as no segment of the log is, a descriptor is kept to free it in steps: there may be hundreds.
 const SMALL_BYTES: u64 = if cfg!(test) { 8192 } else { 128 << 20 };
@@ -20,16 +20,16 @@ pub struct Mapped {
     /// There is no map of nothing.
     map: Option<Arc<Mapping>>,
     /// Dropped after the map, since a file that is mapped does not shrink.
-    _file: Option<Arc<Closing>>,
+    _file: Option<Arc<GradualClose>>,
 }
 
 #[derive(Debug)]
-struct Closing(Option<File>);
+struct GradualClose(Option<File>);
 
-impl Drop for Closing {
+impl Drop for GradualClose {
     fn drop(&mut self) {
         if let Some(file) = self.0.take() {
-            shrinking::close(file);
+            truncation::close_gradually(file);
         }
     }
 }
@@ -51,10 +51,10 @@ impl Mapped {
     }
 
     /// A map that may outlast the name of its file, whose space is then freed with it: in steps, if it is large.
-    pub(super) fn lasting(file: File) -> io::Result<Self> {
+    pub(super) fn with_gradual_close(file: File) -> io::Result<Self> {
         let mapped = Self::new(&file)?;
         let is_large = mapped.as_ref().len() as u64 > SMALL_BYTES;
-        let _file = is_large.then(|| Arc::new(Closing(Some(file))));
+        let _file = is_large.then(|| Arc::new(GradualClose(Some(file))));
         Ok(Self { _file, ..mapped })
     }
 
@@ -80,11 +80,11 @@ impl Mapped {
             on_release();
             released.release();
         };
-        Content::new(self.bytes(), release).with_fetch(move |part| self.fetch(part))
+        Content::new(self.bytes(), release).with_prefetch(move |part| self.prefetch(part))
     }
 
     /// Has just this part read. For a page that it misses, the system would read all around it: half a megabyte or more.
-    fn fetch(&self, part: &[u8]) {
+    fn prefetch(&self, part: &[u8]) {
         if let Some(map) = &self.map
             && let Some(offset) = part.first().and_then(|first| map.element_offset(first))
         {
@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     /// With what it holds, which no file system compresses.
-    fn file_of(length: usize) -> (NamedTempFile, Vec<u8>) {
+    fn random_file(length: usize) -> (NamedTempFile, Vec<u8>) {
         let mut bytes = vec![0; length];
         SmallRng::seed_from_u64(1).fill(&mut bytes[..]);
         let mut file = NamedTempFile::new().expect("there is room");
@@ -120,14 +120,14 @@ mod tests {
         let mut pages = vec![0_u8; map.len().div_ceil(4096)];
         let start = map.as_ptr().cast_mut().cast();
         // SAFETY: The call writes a byte for each page of the map, and no page is shorter than was reckoned with.
-        let asked = unsafe { libc::mincore(start, map.len(), pages.as_mut_ptr().cast()) };
-        assert_eq!(asked, 0, "{}", io::Error::last_os_error());
+        let result = unsafe { libc::mincore(start, map.len(), pages.as_mut_ptr().cast()) };
+        assert_eq!(result, 0, "{}", io::Error::last_os_error());
         pages.iter().filter(|page| *page & 1 == 1).count()
     }
 
     #[test]
-    fn a_part_that_is_fetched_is_read_without_its_surroundings() {
-        let (file, bytes) = file_of(4 << 20);
+    fn prefetch_does_not_read_ahead() {
+        let (file, bytes) = random_file(4 << 20);
         let file = file.into_file();
         file.sync_all().expect("it is a file");
         rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed).expect("it is a file");
@@ -135,25 +135,25 @@ mod tests {
         let content = mapped.into_content(|| {});
         let before = cached_pages(content.bytes());
         let part = &content.bytes()[2_000_000..2_015_000];
-        content.fetch(part);
-        content.fetch(b"what lies elsewhere");
+        content.prefetch(part);
+        content.prefetch(b"what lies elsewhere");
         assert!(*part == bytes[2_000_000..2_015_000]);
         let after = cached_pages(content.bytes());
         assert!(after <= before + 5, "{before} pages, then {after}");
     }
 
     #[test]
-    fn a_large_file_without_a_name_shrinks_when_its_last_value_goes() {
+    fn unlinked_large_file_is_truncated_when_its_last_value_is_dropped() {
         let length = 10 * SMALL_BYTES;
-        let (file, bytes) = file_of(length as usize);
+        let (file, bytes) = random_file(length as usize);
         let (file, path) = file.into_parts();
         // The one kind of descriptor that does not count as a reader.
         let mut options = File::options();
-        let seen = options.read(true).custom_flags(libc::O_PATH).open(&path);
-        let seen = seen.expect("it is there");
-        let length_now = || seen.metadata().expect("it is open").len();
-        let can_shrink = shrinking::has_reliable_leases(&file);
-        let content = Mapped::lasting(file).expect("it is a file");
+        let probe = options.read(true).custom_flags(libc::O_PATH).open(&path);
+        let probe = probe.expect("it is there");
+        let length_now = || probe.metadata().expect("it is open").len();
+        let can_shrink = truncation::has_reliable_leases(&file);
+        let content = Mapped::with_gradual_close(file).expect("it is a file");
         let value = content.into_content(|| {}).bytes().slice(70_000..);
         drop(path);
         assert_eq!(length_now(), length);

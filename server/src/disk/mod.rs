@@ -14,9 +14,9 @@
 mod directories;
 mod mapped;
 mod mappings;
-mod shrinking;
+pub(crate) mod sigbus;
 pub(crate) mod space;
-pub(crate) mod unreadable;
+mod truncation;
 mod zeros;
 
 use std::fs::{File, OpenOptions, TryLockError};
@@ -32,7 +32,7 @@ use quorate_core::disk::{Content, Disk, DiskError, DiskErrorKind, DiskFile};
 
 pub use self::mapped::Mapped;
 use self::mappings::Mapping;
-use self::zeros::Placement;
+use self::zeros::WriteMode;
 use crate::vitals::Activity;
 
 /// The file that etcd locks first.
@@ -44,14 +44,14 @@ const FILE_MODE: u32 = 0o600;
 /// A data directory, held by this process. Clones are handles to the same one.
 #[derive(Clone, Debug)]
 pub struct MmapDisk {
-    held: Arc<Held>,
+    locks: Arc<DirectoryLocks>,
     /// Whether what is to survive a power cut is made to.
-    syncs: bool,
+    fsync_enabled: bool,
     activity: Activity,
 }
 
 #[derive(Debug)]
-struct Held {
+struct DirectoryLocks {
     root: PathBuf,
     /// The lock on the directory itself; held until the last handle goes.
     directory: File,
@@ -69,24 +69,24 @@ impl MmapDisk {
         directories::create_all(&root, true)
             .map_err(|error| failed("make directory", &root.to_string_lossy(), &error))?;
         let directory = File::open(&root).map_err(|error| failed("open", "", &error))?;
-        lock_whole(&directory, root.to_string_lossy().as_ref())?;
+        flock_exclusive(&directory, root.to_string_lossy().as_ref())?;
         let database = match open_to_lock(&root.join(DATABASE)) {
             Ok(file) => {
-                lock_whole(&file, DATABASE)?;
+                flock_exclusive(&file, DATABASE)?;
                 Some(file)
             }
             Err(error) if error.kind() == ErrorKind::NotFound => None,
             Err(error) => return Err(failed("open", DATABASE, &error)),
         };
-        let held = Held {
+        let locks = DirectoryLocks {
             root,
             directory,
             wal_directory: OnceLock::new(),
             database: Mutex::new(database),
         };
         Ok(Self {
-            held: Arc::new(held),
-            syncs: true,
+            locks: Arc::new(locks),
+            fsync_enabled: true,
             activity: Activity::default(),
         })
     }
@@ -94,53 +94,54 @@ impl MmapDisk {
     /// The same directory, whose files and names are left to the operating system: a power cut may take all of them.
     pub fn without_syncs(self) -> Self {
         Self {
-            syncs: false,
+            fsync_enabled: false,
             ..self
         }
     }
 
     /// The same directory, which notes there whenever it has done something.
-    pub fn noting(self, activity: Activity) -> Self {
+    pub fn with_activity(self, activity: Activity) -> Self {
         Self { activity, ..self }
     }
 
     /// The directory.
     pub fn root(&self) -> &Path {
-        &self.held.root
+        &self.locks.root
     }
 
     /// Locks the directory that `--wal-dir` names, so that two members cannot share it.
     pub(crate) fn lock_wal_directory(&self, path: &str) -> Result<(), DiskError> {
         let failed = |error: io::Error| failed("open", path, &error);
-        let directory = File::open(self.full(path)).map_err(failed)?;
+        let directory = File::open(self.full_path(path)).map_err(failed)?;
         let id = |file: &File| {
             file.metadata()
                 .map(|it| (it.dev(), it.ino()))
                 .map_err(failed)
         };
-        if id(&directory)? != id(&self.held.directory)? {
-            lock_whole(&directory, path)?;
-            self.held.wal_directory.get_or_init(|| directory);
+        if id(&directory)? != id(&self.locks.directory)? {
+            flock_exclusive(&directory, path)?;
+            self.locks.wal_directory.get_or_init(|| directory);
         }
         Ok(())
     }
 
-    fn full(&self, path: &str) -> PathBuf {
+    fn full_path(&self, path: &str) -> PathBuf {
         debug_assert!(
             path.starts_with('/') || path.split('/').all(|part| part != ".."),
             "{path} leads out of the data directory"
         );
         if path.is_empty() {
-            self.held.root.clone()
+            self.locks.root.clone()
         } else {
-            self.held.root.join(path)
+            self.locks.root.join(path)
         }
     }
 
     /// Before a file becomes the database, takes etcd's lock on it; the old one's is given up afterwards.
-    fn lock_database_to_be(&self, from: &str) -> Result<File, DiskError> {
-        let file = open_to_lock(&self.full(from)).map_err(|error| failed("open", from, &error))?;
-        lock_whole(&file, from)?;
+    fn lock_new_database(&self, from: &str) -> Result<File, DiskError> {
+        let file =
+            open_to_lock(&self.full_path(from)).map_err(|error| failed("open", from, &error))?;
+        flock_exclusive(&file, from)?;
         Ok(file)
     }
 }
@@ -150,7 +151,7 @@ impl Disk for MmapDisk {
 
     fn list(&self, directory: &str) -> Result<Vec<String>, DiskError> {
         let failed = |error: io::Error| failed("list", directory, &error);
-        let entries = match self.full(directory).read_dir() {
+        let entries = match self.full_path(directory).read_dir() {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
             entries => entries.map_err(failed)?,
         };
@@ -164,15 +165,15 @@ impl Disk for MmapDisk {
     }
 
     fn make_directory(&mut self, directory: &str) -> Result<(), DiskError> {
-        directories::create_all(&self.full(directory), self.syncs)
+        directories::create_all(&self.full_path(directory), self.fsync_enabled)
             .map_err(|error| failed("make directory", directory, &error))
     }
 
     fn create(&mut self, path: &str, length: u64) -> Result<MmapFile, DiskError> {
         let failed = |error: io::Error| failed("create", path, &error);
-        let full = self.full(path);
+        let full_path = self.full_path(path);
         // A new file in the old one's place, since the old one may be mapped.
-        match std::fs::remove_file(&full) {
+        match std::fs::remove_file(&full_path) {
             Err(error) if error.kind() != ErrorKind::NotFound => return Err(failed(error)),
             _ => {}
         }
@@ -181,15 +182,15 @@ impl Disk for MmapDisk {
             .write(true)
             .create_new(true)
             .mode(FILE_MODE)
-            .open(&full)
+            .open(&full_path)
             .map_err(failed)?;
         let mut file = MmapFile {
-            placement: Placement::of(&file),
+            write_mode: WriteMode::detect(&file),
             file,
             path: path.to_owned(),
             length: 0,
             zeros_from: 0,
-            syncs: self.syncs,
+            fsync_enabled: self.fsync_enabled,
             activity: self.activity.clone(),
         };
         if let Err(error) = file
@@ -197,7 +198,7 @@ impl Disk for MmapDisk {
             .and_then(|()| file.extend(length).map_err(failed))
         {
             // Not half a file in the way, least of all on a full disk. It matters little if this fails too.
-            let _ = std::fs::remove_file(&full);
+            let _ = std::fs::remove_file(&full_path);
             return Err(error);
         }
         Ok(file)
@@ -208,61 +209,61 @@ impl Disk for MmapDisk {
         let file = OpenOptions::new()
             .read(true)
             .write(true)
-            .open(self.full(path))
+            .open(self.full_path(path))
             .map_err(failed)?;
         let length = file.metadata().map_err(failed)?.len();
         let file = MmapFile {
-            placement: Placement::of(&file),
+            write_mode: WriteMode::detect(&file),
             file,
             path: path.to_owned(),
             length,
             zeros_from: length,
-            syncs: self.syncs,
+            fsync_enabled: self.fsync_enabled,
             activity: self.activity.clone(),
         };
-        self.activity.note();
+        self.activity.record();
         file.lock()?;
         Ok(file)
     }
 
     fn map(&mut self, path: &str) -> Result<Content, DiskError> {
         // Without the lock of a segment, which the log has.
-        let mapped = open_to_lock(&self.full(path)).and_then(Mapped::lasting);
+        let mapped = open_to_lock(&self.full_path(path)).and_then(Mapped::with_gradual_close);
         let mapped = mapped.map_err(|error| failed("map", path, &error))?;
         Ok(mapped.into_content(|| {}))
     }
 
     fn rename(&mut self, from: &str, to: &str) -> Result<(), DiskError> {
         let database = (to == DATABASE)
-            .then(|| self.lock_database_to_be(from))
+            .then(|| self.lock_new_database(from))
             .transpose()?;
-        std::fs::rename(self.full(from), self.full(to))
+        std::fs::rename(self.full_path(from), self.full_path(to))
             .map_err(|error| failed("rename", from, &error))?;
         if database.is_some() {
-            let held = self.held.database.lock();
-            let mut held = held.unwrap_or_else(PoisonError::into_inner);
-            if let Some(replaced) = std::mem::replace(&mut *held, database) {
-                shrinking::close(replaced);
+            let locks = self.locks.database.lock();
+            let mut locks = locks.unwrap_or_else(PoisonError::into_inner);
+            if let Some(replaced) = std::mem::replace(&mut *locks, database) {
+                truncation::close_gradually(replaced);
             }
         }
         Ok(())
     }
 
     fn remove(&mut self, path: &str) -> Result<(), DiskError> {
-        let full = self.full(path);
-        let removed = match std::fs::symlink_metadata(&full) {
-            Ok(metadata) if metadata.is_dir() => std::fs::remove_dir(&full),
-            Ok(_) => std::fs::remove_file(&full),
+        let full_path = self.full_path(path);
+        let removed = match std::fs::symlink_metadata(&full_path) {
+            Ok(metadata) if metadata.is_dir() => std::fs::remove_dir(&full_path),
+            Ok(_) => std::fs::remove_file(&full_path),
             Err(error) => Err(error),
         };
         removed.map_err(|error| failed("remove", path, &error))
     }
 
     fn sync_directory(&mut self, directory: &str) -> Result<(), DiskError> {
-        if !self.syncs {
+        if !self.fsync_enabled {
             return Ok(());
         }
-        let synced = File::open(self.full(directory)).and_then(|file| file.sync_all());
+        let synced = File::open(self.full_path(directory)).and_then(|file| file.sync_all());
         synced.map_err(|error| failed("sync", directory, &error))
     }
 
@@ -281,9 +282,9 @@ pub struct MmapFile {
     length: u64,
     /// From here to the end nothing was written but zeros. No file has two handles that write.
     zeros_from: u64,
-    placement: Placement,
+    write_mode: WriteMode,
     /// As those of the disk.
-    syncs: bool,
+    fsync_enabled: bool,
     activity: Activity,
 }
 
@@ -303,7 +304,7 @@ impl DiskFile for MmapFile {
     fn content(&self) -> Result<Content, DiskError> {
         let mapped = Mapped::new(&self.file).map_err(|error| failed("map", &self.path, &error))?;
         let activity = self.activity.clone();
-        Ok(mapped.into_content(move || activity.note()))
+        Ok(mapped.into_content(move || activity.record()))
     }
 
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
@@ -329,7 +330,7 @@ impl DiskFile for MmapFile {
     }
 
     fn sync(&mut self) -> Result<(), DiskError> {
-        if !self.syncs {
+        if !self.fsync_enabled {
             return Ok(());
         }
         self.file
@@ -342,7 +343,7 @@ impl MmapFile {
     /// Makes the file longer with zeros.
     fn extend(&mut self, length: u64) -> io::Result<()> {
         let zeros = self.length..length;
-        self.placement.extend(&self.file, zeros, &self.activity)?;
+        self.write_mode.extend(&self.file, zeros, &self.activity)?;
         self.length = length;
         Ok(())
     }
@@ -369,7 +370,7 @@ impl MmapFile {
         match lock_segment(&self.file) {
             Ok(()) => Ok(()),
             Err(error) if matches!(error.raw_os_error(), Some(libc::EAGAIN | libc::EACCES)) => {
-                Err(locked(&self.path))
+                Err(locked_error(&self.path))
             }
             Err(error) => Err(failed("lock", &self.path, &error)),
         }
@@ -386,10 +387,10 @@ fn open_to_lock(path: &Path) -> io::Result<File> {
 }
 
 /// `flock`, as etcd takes it on the database.
-fn lock_whole(file: &File, path: &str) -> Result<(), DiskError> {
+fn flock_exclusive(file: &File, path: &str) -> Result<(), DiskError> {
     match file.try_lock() {
         Ok(()) => Ok(()),
-        Err(TryLockError::WouldBlock) => Err(locked(path)),
+        Err(TryLockError::WouldBlock) => Err(locked_error(path)),
         Err(TryLockError::Error(error)) => Err(failed("lock", path, &error)),
     }
 }
@@ -413,7 +414,7 @@ fn lock_segment(file: &File) -> io::Result<()> {
     file.try_lock().map_err(io::Error::from)
 }
 
-fn locked(path: &str) -> DiskError {
+fn locked_error(path: &str) -> DiskError {
     DiskError {
         operation: "lock",
         path: path.to_owned(),

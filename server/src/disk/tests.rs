@@ -4,7 +4,7 @@ use quorate_core::boundary::Write;
 use quorate_core::checkpoint::bolt::MemoryFile;
 use quorate_core::checkpoint::{self, Contents, MemberRecord};
 use quorate_core::node::{LogContents, Recovered};
-use quorate_core::offline::{Backup, Overseer, Plan};
+use quorate_core::offline::{Backup, RestoreObserver, RestorePlan};
 use quorate_core::replica::{self, Opened, Replica, Work};
 use quorate_core::types::{ClusterId, Index, MemberId, WriteNumber};
 use quorate_core::wal::{Metadata, Options, Wal, recover};
@@ -32,7 +32,7 @@ fn a_new_file_is_private_allocated_and_zero() {
     );
     let mut stat = std::process::Command::new("stat");
     let system = stat.args(["-f", "-c", "%T"]).arg(disk.root()).output();
-    let is_hole = system.unwrap().stdout == b"btrfs\n" && file.placement == Placement::CopyOnWrite;
+    let is_hole = system.unwrap().stdout == b"btrfs\n" && file.write_mode == WriteMode::CopyOnWrite;
     assert_eq!(
         metadata.blocks() * 512 >= 1_000_000,
         !is_hole,
@@ -44,7 +44,7 @@ fn a_new_file_is_private_allocated_and_zero() {
 }
 
 #[test]
-fn a_map_shows_later_writes_and_outlives_the_file() {
+fn map_sees_later_writes_and_outlives_the_file() {
     let (_directory, mut disk) = disk();
     let mut file = disk.create("x", 4096).unwrap();
     let map = file.read().unwrap();
@@ -67,7 +67,7 @@ fn replacing_a_file_leaves_its_maps_alone() {
 }
 
 #[test]
-fn truncate_adds_zeros_and_cuts() {
+fn truncate_extends_with_zeros_and_shortens() {
     let (_directory, mut disk) = disk();
     let mut file = disk.create("x", 0).unwrap();
     assert!(file.read().unwrap().is_empty());
@@ -81,7 +81,7 @@ fn truncate_adds_zeros_and_cuts() {
 }
 
 #[test]
-fn without_syncs_the_system_is_never_asked_for_one() {
+fn without_syncs_never_calls_fsync() {
     let (directory, disk) = disk();
     // Neither can be synced, so that asking shows.
     std::os::unix::fs::symlink("/dev/null", disk.root().join("file")).unwrap();
@@ -113,7 +113,7 @@ fn names_are_listed_in_order_and_a_missing_directory_is_empty() {
 }
 
 #[test]
-fn a_second_owner_is_refused_until_the_first_goes() {
+fn data_directory_is_locked_until_the_disk_is_dropped() {
     let (directory, disk) = disk();
     let path = directory.path().join("data");
     let error = MmapDisk::open(&path).unwrap_err();
@@ -177,17 +177,17 @@ fn writable_locks(root: &Path) -> Vec<String> {
         let (Ok(name), true) = (path.strip_prefix(root), path.is_file()) else {
             continue;
         };
-        let about = Path::new("/proc/self/fdinfo").join(descriptor.file_name());
-        let about = std::fs::read_to_string(about).unwrap();
-        if !about
+        let fdinfo = Path::new("/proc/self/fdinfo").join(descriptor.file_name());
+        let fdinfo = std::fs::read_to_string(fdinfo).unwrap();
+        if !fdinfo
             .lines()
             .any(|line| line.starts_with("lock:") && line.contains("WRITE"))
         {
             continue;
         }
-        let flags = about.lines().find_map(|line| line.strip_prefix("flags:"));
+        let flags = fdinfo.lines().find_map(|line| line.strip_prefix("flags:"));
         let flags = i32::from_str_radix(flags.unwrap().trim(), 8).unwrap();
-        assert_eq!(flags & libc::O_ACCMODE, libc::O_RDWR, "{name:?}: {about}");
+        assert_eq!(flags & libc::O_ACCMODE, libc::O_RDWR, "{name:?}: {fdinfo}");
         locked.push(name.to_str().unwrap().to_owned());
     }
     locked.sort();
@@ -212,7 +212,7 @@ fn a_segment_is_locked_as_long_as_it_is_open() {
 }
 
 #[test]
-fn a_log_is_written_and_recovered_on_real_files() {
+fn wal_is_written_and_recovered_on_real_files() {
     let (_directory, mut disk) = disk();
     disk.make_directory("member").unwrap();
     let options = Options {
@@ -260,7 +260,7 @@ fn a_log_is_written_and_recovered_on_real_files() {
 }
 
 #[test]
-fn a_map_whose_memory_was_given_back_shows_the_same() {
+fn released_map_keeps_its_contents() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("file");
     let content: Vec<u8> = (0..3_000_000_u32).map(|number| number as u8).collect();
@@ -288,13 +288,13 @@ fn content_that_is_read_once_takes_little_memory() {
     file.write_at(0, &written).unwrap();
     let mut content = file.content().unwrap();
     let bytes = content.bytes().clone();
-    let mut most = 0;
+    let mut peak = 0;
     for (piece, expected) in bytes.chunks(1_000_000).zip(written.chunks(1_000_000)) {
         assert!(piece == expected);
         content.on_read(piece.len());
-        most = most.max(resident_bytes(&path));
+        peak = peak.max(resident_bytes(&path));
     }
-    assert!((1_000_000..20_000_000).contains(&most), "{most} bytes");
+    assert!((1_000_000..20_000_000).contains(&peak), "{peak} bytes");
 }
 
 /// What maps of a file take of this process's memory.
@@ -314,9 +314,9 @@ fn resident_bytes(path: &Path) -> u64 {
 }
 
 /// Lets a restore end, or not.
-struct Judge(bool);
+struct FixedVerdict(bool);
 
-impl Overseer for Judge {
+impl RestoreObserver for FixedVerdict {
     fn on_read(&mut self, _: usize) {}
 
     fn may_end(&mut self) -> bool {
@@ -325,15 +325,15 @@ impl Overseer for Judge {
 }
 
 #[test]
-fn a_restore_that_may_not_end_leaves_nothing_to_start_on() {
+fn aborted_restore_leaves_no_wal() {
     for may_end in [false, true] {
         let (_directory, disk) = disk();
         let file = MemoryFile::default();
-        let written = checkpoint::write_image(file, &Contents::default(), std::iter::empty());
-        let image = Bytes::from(written.unwrap().0.0);
-        let mut judge = Judge(may_end);
-        let backup = Backup::open(image, &mut judge).unwrap();
-        let plan = Plan {
+        let written = checkpoint::write_database(file, &Contents::default(), std::iter::empty());
+        let checkpoint_data = Bytes::from(written.unwrap().0.0);
+        let mut verdict = FixedVerdict(may_end);
+        let backup = Backup::open(checkpoint_data, &mut verdict).unwrap();
+        let plan = RestorePlan {
             members: vec![MemberRecord {
                 id: MemberId(7),
                 ..MemberRecord::default()
@@ -345,7 +345,7 @@ fn a_restore_that_may_not_end_leaves_nothing_to_start_on() {
             log: Options::default(),
             bumped: None,
         };
-        let restored = backup.restore(disk.clone(), &plan, &mut judge);
+        let restored = backup.restore(disk.clone(), &plan, &mut verdict);
         assert_eq!(restored.is_ok(), may_end, "{restored:?}");
         let logs = disk.list("member/wal").unwrap();
         assert_eq!(logs.len(), usize::from(may_end), "{logs:?}");
@@ -370,7 +370,7 @@ fn mapped_bytes(directory: &Path) -> u64 {
 }
 
 #[test]
-fn a_log_that_was_recovered_takes_no_memory_after_the_next_batch() {
+fn recovered_wal_pages_are_released_after_the_next_batch() {
     const METADATA: Metadata = Metadata {
         member: MemberId(1),
         cluster: ClusterId(7),
@@ -385,7 +385,7 @@ fn a_log_that_was_recovered_takes_no_memory_after_the_next_batch() {
         };
         replica::open(disk, options).unwrap()
     };
-    let carry_out = |replica: &mut Replica<MmapDisk>, index: u64| {
+    let append = |replica: &mut Replica<MmapDisk>, index: u64| {
         let payload = Bytes::from(vec![7; PAYLOAD_BYTES]);
         let write = Write {
             number: WriteNumber(index),
@@ -393,15 +393,15 @@ fn a_log_that_was_recovered_takes_no_memory_after_the_next_batch() {
             must_sync: true,
             ..Write::default()
         };
-        let mut answers = Vec::new();
+        let mut inputs = Vec::new();
         replica.append(&mut vec![Work::Append(write)]).unwrap();
-        replica.finish(&mut answers).unwrap();
+        replica.finish(&mut inputs).unwrap();
     };
     let Opened::Empty(vacant) = open() else {
         panic!("the directory is new")
     };
     let mut replica = vacant.begin(METADATA).unwrap();
-    carry_out(&mut replica, 1);
+    append(&mut replica, 1);
     replica.close().unwrap();
 
     let (Opened::Begun(mut found) | Opened::Ready(mut found)) = open() else {
@@ -410,37 +410,38 @@ fn a_log_that_was_recovered_takes_no_memory_after_the_next_batch() {
     let read = |entries: &[Entry]| entries[0].data.as_ref().unwrap().iter().all(|it| *it == 7);
     assert!(read(&found.log.entries));
     assert!(mapped_bytes(directory.path()) >= PAYLOAD_BYTES as u64);
-    carry_out(&mut found.replica, 2);
+    append(&mut found.replica, 2);
     assert_eq!(mapped_bytes(directory.path()), 0);
     assert!(read(&found.log.entries), "it is read again when needed");
 }
 
 /// The store of a member that has begun with one long value in its image.
-fn begun_with(disk: &mut MmapDisk, value: &[u8]) -> quorate_core::mvcc::View {
+fn recover_with_value(disk: &mut MmapDisk, value: &[u8]) -> quorate_core::mvcc::View {
     let mut store = quorate_core::mvcc::Store::new();
     store.begin().put(b"key", value, quorate_core::LeaseId(0));
     let rows = store.view().history((0, 0), 1).into_iter();
     replica::prepare(disk).unwrap();
     let file = disk.create(DATABASE, 0).unwrap();
-    let (file, _) = checkpoint::write_image(file, &Contents::default(), rows).unwrap();
-    let image = Some(file.content().unwrap());
-    let recovered = Recovered::from_disk(image, LogContents::default(), Default::default());
+    let (file, _) = checkpoint::write_database(file, &Contents::default(), rows).unwrap();
+    let checkpoint_data = Some(file.content().unwrap());
+    let recovered =
+        Recovered::from_disk(checkpoint_data, LogContents::default(), Default::default());
     recovered.unwrap().view()
 }
 
 #[test]
-fn a_borrowed_value_outlives_the_name_of_its_file() {
+fn file_backed_value_survives_unlinking_its_file() {
     let (_directory, mut disk) = disk();
-    let view = begun_with(&mut disk, &[7; 5_000]);
+    let view = recover_with_value(&mut disk, &[7; 5_000]);
     disk.remove(DATABASE).unwrap();
     assert_eq!(view.get(b"key").unwrap().value, [7; 5_000][..]);
 }
 
 #[test]
 #[should_panic(expected = "member/snap/db: the value of revision 2 has changed on the disk")]
-fn a_borrowed_value_that_is_damaged_is_no_answer() {
+fn corrupt_file_backed_value_panics() {
     let (_directory, mut disk) = disk();
-    let view = begun_with(&mut disk, &[7; 5_000]);
+    let view = recover_with_value(&mut disk, &[7; 5_000]);
     let mut file = disk.open(DATABASE).unwrap();
     let at = file
         .read()
@@ -454,14 +455,14 @@ fn a_borrowed_value_that_is_damaged_is_no_answer() {
 /// The test runs itself as the member that is to end.
 #[test]
 #[cfg(target_os = "linux")]
-fn a_borrowed_value_that_is_missing_ends_the_member_with_the_name_of_its_file() {
+fn truncated_mapped_file_is_named_in_the_fatal_log() {
     use std::os::unix::process::ExitStatusExt as _;
     const DIRECTORY: &str = "DIRECTORY_OF_THE_MEMBER";
     if let Some(directory) = std::env::var_os(DIRECTORY) {
         crate::log::init(&crate::config::LogConfig::default()).unwrap();
-        unreadable::report_at_fault();
+        sigbus::install_handler();
         let mut disk = MmapDisk::open(directory).unwrap();
-        let view = begun_with(&mut disk, &[7; 5_000]);
+        let view = recover_with_value(&mut disk, &[7; 5_000]);
         disk.open(DATABASE).unwrap().truncate(0).unwrap();
         view.get(b"key");
         return;
@@ -474,12 +475,12 @@ fn a_borrowed_value_that_is_missing_ends_the_member_with_the_name_of_its_file() 
         .current_dir(directory.path())
         .output()
         .unwrap();
-    let said = String::from_utf8_lossy(&member.stderr);
+    let stderr = String::from_utf8_lossy(&member.stderr);
     let line = format!(
         "{}: the storage device failed",
         data.join(DATABASE).display()
     );
-    assert!(said.contains(&line), "{said}");
+    assert!(stderr.contains(&line), "{stderr}");
     assert_eq!(member.status.signal(), Some(libc::SIGBUS));
 }
 
@@ -512,7 +513,7 @@ proptest::proptest! {
 }
 
 #[test]
-fn a_segment_that_the_log_has_open_can_be_mapped_and_outlasts_its_name() {
+fn locked_segment_can_be_mapped_and_the_map_survives_unlinking() {
     let (_directory, mut disk) = disk();
     let mut file = disk.create("0.wal", 4).unwrap();
     file.write_at(0, b"data").unwrap();
@@ -526,7 +527,7 @@ fn a_segment_that_the_log_has_open_can_be_mapped_and_outlasts_its_name() {
 }
 
 #[test]
-fn a_replaced_image_stays_whole_for_its_last_value() {
+fn replaced_checkpoint_is_not_truncated_while_a_value_uses_it() {
     let (_directory, mut disk) = disk();
     disk.make_directory("member/snap").unwrap();
     let path = disk.root().join(DATABASE);
@@ -534,6 +535,6 @@ fn a_replaced_image_stays_whole_for_its_last_value() {
     let value = disk.map(DATABASE).unwrap().bytes().slice(99_000..);
     let other = open_to_lock(&path).unwrap();
     disk.remove(DATABASE).unwrap();
-    shrinking::shrink(&other);
+    truncation::truncate_gradually(&other);
     assert_eq!(value, [1; 1_000][..]);
 }

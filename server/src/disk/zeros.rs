@@ -21,15 +21,15 @@ const BLOCK_BYTES: u64 = 4096;
 
 /// Where the file system puts what is written over a file's bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Placement {
+pub(super) enum WriteMode {
     InPlace,
     CopyOnWrite,
 }
 
-impl Placement {
+impl WriteMode {
     /// In place, unless it is known to be otherwise.
     #[cfg(target_os = "linux")]
-    pub(super) fn of(file: &File) -> Self {
+    pub(super) fn detect(file: &File) -> Self {
         use rustix::fs::{IFlags, fstatfs, ioctl_getflags};
         /// `BTRFS_SUPER_MAGIC`.
         const BTRFS: u32 = 0x9123_683e;
@@ -59,7 +59,7 @@ impl Placement {
         for offset in zeros.clone().step_by(ZEROS.len()) {
             let bytes = (zeros.end - offset).min(ZEROS.len() as u64);
             file.write_all_at(&ZEROS[..bytes as usize], offset)?;
-            activity.note();
+            activity.record();
         }
         Ok(())
     }
@@ -68,10 +68,10 @@ impl Placement {
 /// Writes bytes, and with them the rest of their last block if that is known to be among the `zeros`. Where memory is
 /// short the system has forgotten them, and would read them back while every put waits.
 pub(super) fn write(file: &File, offset: u64, bytes: &[u8], zeros: Range<u64>) -> io::Result<()> {
-    let rest = rest_of_block(offset + bytes.len() as u64, zeros);
+    let padding = padding_bytes(offset + bytes.len() as u64, zeros);
     let mut written = 0;
-    if rest > 0 {
-        let parts = [IoSlice::new(bytes), IoSlice::new(&ZEROS[..rest])];
+    if padding > 0 {
+        let parts = [IoSlice::new(bytes), IoSlice::new(&ZEROS[..padding])];
         written = match rustix::io::pwritev(file, &parts, offset) {
             Err(rustix::io::Errno::INTR) => 0,
             written => written?.min(bytes.len()),
@@ -80,7 +80,7 @@ pub(super) fn write(file: &File, offset: u64, bytes: &[u8], zeros: Range<u64>) -
     file.write_all_at(&bytes[written..], offset + written as u64)
 }
 
-fn rest_of_block(end: u64, zeros: Range<u64>) -> usize {
+fn padding_bytes(end: u64, zeros: Range<u64>) -> usize {
     let block_end = end.next_multiple_of(BLOCK_BYTES);
     if zeros.start <= end && block_end <= zeros.end {
         return (block_end - end) as usize;
@@ -115,18 +115,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_write_is_filled_up_only_with_zeros_that_are_there() {
-        assert_eq!(rest_of_block(100, 40..8192), 3996);
-        assert_eq!(rest_of_block(4097, 4097..8192), 4095);
-        assert_eq!(rest_of_block(4096, 0..8192), 0);
-        assert_eq!(rest_of_block(100, 101..8192), 0, "a byte would be lost");
-        assert_eq!(rest_of_block(100, 0..4095), 0, "the file would grow");
+    fn padding_overwrites_only_existing_zeros() {
+        assert_eq!(padding_bytes(100, 40..8192), 3996);
+        assert_eq!(padding_bytes(4097, 4097..8192), 4095);
+        assert_eq!(padding_bytes(4096, 0..8192), 0);
+        assert_eq!(padding_bytes(100, 101..8192), 0, "a byte would be lost");
+        assert_eq!(padding_bytes(100, 0..4095), 0, "the file would grow");
     }
 
     #[test]
-    fn where_writes_go_to_new_places_zeros_take_no_room() {
+    fn copy_on_write_files_are_extended_sparsely() {
         let file = tempfile::tempfile().expect("there is room");
-        let extended = Placement::CopyOnWrite.extend(&file, 0..1 << 20, &Activity::default());
+        let extended = WriteMode::CopyOnWrite.extend(&file, 0..1 << 20, &Activity::default());
         extended.expect("there is room");
         let metadata = file.metadata().expect("it is open");
         assert_eq!(metadata.len(), 1 << 20);

@@ -11,11 +11,11 @@ use quorate_net::peer::Transport;
 use quorate_proto::raftpb::Message;
 use tracing::{error, info};
 
-use super::stepwise::Stepwise;
+use super::incremental_sync::IncrementalSyncDisk;
 use crate::host::{SharedDisk, Worker};
+use crate::priority::ThreadPriority;
 use crate::queue::Queue;
-use crate::rank::Rank;
-use crate::state::{ImageFacts, ServerState};
+use crate::state::{CheckpointInfo, ServerState};
 
 /// What the thread is asked for, in order: what is sent is the image that was written last.
 #[derive(Debug)]
@@ -35,7 +35,7 @@ pub(crate) enum Work {
 #[derive(Debug)]
 pub(crate) struct Checkpointer<D> {
     /// Where images go.
-    pub(crate) disk: Stepwise<D>,
+    pub(crate) disk: IncrementalSyncDisk<D>,
     /// Told of each image.
     pub(crate) inbox: Arc<Queue<Input>>,
     /// Shows the newest one.
@@ -47,7 +47,7 @@ pub(crate) struct Checkpointer<D> {
 impl<D: SharedDisk> Worker for Checkpointer<D> {
     type Item = Work;
 
-    const RANK: Rank = Rank::Background;
+    const PRIORITY: ThreadPriority = ThreadPriority::Background;
 
     fn work(&mut self, batch: &mut Vec<Work>) {
         for work in batch.drain(..) {
@@ -58,7 +58,7 @@ impl<D: SharedDisk> Worker for Checkpointer<D> {
         }
     }
 
-    fn end(self) {}
+    fn on_close(self) {}
 }
 
 impl<D: SharedDisk> Checkpointer<D> {
@@ -66,16 +66,18 @@ impl<D: SharedDisk> Checkpointer<D> {
     fn send(&mut self, to: MemberId, mut message: Message) {
         let (inbox, state) = (Arc::clone(&self.inbox), Arc::clone(&self.state));
         let link = self.state.metrics.peer(to);
-        let began = link.snapshots_sent.begin();
-        let sent = move |done| {
-            link.snapshots_sent.end(began, done);
+        let started = link.snapshots_sent.begin();
+        let on_sent = move |done| {
+            link.snapshots_sent.end(started, done);
             if done {
-                state.metrics.work.image_sent.observe(began.elapsed());
+                state.metrics.work.image_sent.observe(started.elapsed());
             }
             inbox.push(Input::SnapshotSent { to, done });
         };
-        match replica::image_to_send(&mut self.disk, &mut message) {
-            Ok(image) => self.transport.send_snapshot(to, message, image, sent),
+        match replica::snapshot_to_send(&mut self.disk, &mut message) {
+            Ok(checkpoint) => self
+                .transport
+                .send_snapshot(to, message, checkpoint, on_sent),
             Err(error) => {
                 let index = message.snapshot.map_or(0, |it| it.metadata.index);
                 error!(
@@ -83,25 +85,25 @@ impl<D: SharedDisk> Checkpointer<D> {
                     error = %error,
                     "cannot read the checkpoint to send as a snapshot to a follower"
                 );
-                sent(false);
+                on_sent(false);
             }
         }
     }
 
     fn write(&mut self, job: Job) {
         let index = job.index();
-        let begun = Instant::now();
-        let (written, answer) = replica::write_checkpoint(&mut self.disk, job);
+        let started = Instant::now();
+        let (written, input) = replica::write_checkpoint(&mut self.disk, job);
         match written {
             Ok(done) => {
-                self.state.metrics.checkpoint.observe(begun.elapsed());
+                self.state.metrics.checkpoint.observe(started.elapsed());
                 info!(
                     index = index.0,
                     bytes = done.bytes,
                     hash = done.hash,
                     "wrote a checkpoint"
                 );
-                self.state.set_image(ImageFacts {
+                self.state.set_checkpoint(CheckpointInfo {
                     bytes: done.bytes,
                     hash: done.hash,
                 });
@@ -115,6 +117,6 @@ impl<D: SharedDisk> Checkpointer<D> {
             }
             Err(error) => error!(index = index.0, error = %error, "cannot write a checkpoint"),
         }
-        self.inbox.push(answer);
+        self.inbox.push(input);
     }
 }

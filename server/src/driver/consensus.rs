@@ -20,34 +20,34 @@ use quorate_core::replica;
 use quorate_core::types::Time;
 use tracing::{error, info, warn};
 
+use super::batching::ProposalBatcher;
 use super::checkpointer;
-use super::gathering::Gathering;
-use super::peers::Peers;
+use super::peers::PeerOutbox;
 use super::tickets::slot_of;
-use crate::clock::{Clock, since_first_asked};
-use crate::comparison::{self, Question};
+use crate::clock::{Clock, stopwatch};
 use crate::config::ETCD_VERSION;
-use crate::host::{APPLYING_STACK_BYTES, Worker};
+use crate::corruption_check::{self, HashQuery};
+use crate::host::{APPLY_STACK_BYTES, Worker};
 use crate::log::lines;
 use crate::mailbox::{Mailbox, Reply};
+use crate::priority::ThreadPriority;
 use crate::queue::Queue;
-use crate::rank::Rank;
 use crate::state::ServerState;
 
 /// So many entries are applied in about the time that it takes to wake a thread. More are left to the consensus thread, while
 /// log and peers go on with the next ones.
-const FEW_ENTRIES: u64 = 16;
+const INLINE_ENTRIES_MAX: u64 = 16;
 
 /// Everything that the consensus thread hands its outputs to.
 #[derive(Debug)]
-pub(crate) struct Exits {
+pub(crate) struct OutputSinks {
     /// One mailbox an asking thread, by the slot of its tickets.
     pub(crate) mailboxes: Vec<Arc<Mailbox>>,
-    pub(crate) log: Arc<Queue<replica::Work>>,
+    pub(crate) wal: Arc<Queue<replica::Work>>,
     pub(crate) checkpoints: Arc<Queue<checkpointer::Work>>,
-    pub(crate) peers: Peers,
+    pub(crate) peers: PeerOutbox,
     /// Asks members for the hashes of their data.
-    pub(crate) comparisons: tokio::sync::mpsc::UnboundedSender<Question>,
+    pub(crate) hash_queries: tokio::sync::mpsc::UnboundedSender<HashQuery>,
     /// Told once, when the node itself wants to end.
     pub(crate) stop: tokio::sync::mpsc::UnboundedSender<String>,
 }
@@ -58,12 +58,12 @@ pub(crate) struct Consensus {
     node: Node,
     clock: Clock,
     state: Arc<ServerState>,
-    exits: Exits,
-    gathering: Gathering,
+    sinks: OutputSinks,
+    batcher: ProposalBatcher,
     /// Answers of this batch by slot, each list reused.
     replies: Vec<Vec<Reply>>,
     /// Work of this batch for the log writer.
-    log_work: Vec<replica::Work>,
+    wal_work: Vec<replica::Work>,
     /// What the node said to this batch, reused.
     outputs: Vec<Output>,
     store_advanced: bool,
@@ -73,83 +73,88 @@ pub(crate) struct Consensus {
 impl Worker for Consensus {
     type Item = Input;
 
-    const RANK: Rank = Rank::First;
+    const PRIORITY: ThreadPriority = ThreadPriority::First;
 
-    const STACK_BYTES: usize = APPLYING_STACK_BYTES;
+    const STACK_BYTES: usize = APPLY_STACK_BYTES;
 
-    fn begin(&self) {
+    fn on_start(&self) {
         self.state.metrics.vitals.waits.watch("consensus");
     }
 
     fn deadline(&self) -> Option<Instant> {
-        let deadline = self.node.deadline().min(self.gathering.deadline());
+        let deadline = self.node.deadline().min(self.batcher.deadline());
         self.clock.instant(deadline)
     }
 
-    fn is_short(&self, inputs: &[Input]) -> bool {
+    fn can_run_inline(&self, inputs: &[Input]) -> bool {
         let Status { last, applied, .. } = &self.published;
-        !self.node.counts().is_compacting && are_short(inputs, last.0.0.saturating_sub(applied.0))
+        !self.node.counts().is_compacting && are_cheap(inputs, last.0.0.saturating_sub(applied.0))
     }
 
     fn work(&mut self, inputs: &mut Vec<Input>) {
         let now = self.clock.now();
         let work = &self.state.metrics.work;
         work.consensus_batch.observe_units(inputs.len() as u64);
-        let is_woken = inputs.is_empty() || self.node.deadline() <= now;
-        self.gather(now, inputs);
-        if is_woken || !inputs.is_empty() {
-            self.step(now, is_woken, inputs);
+        let is_timer_due = inputs.is_empty() || self.node.deadline() <= now;
+        self.batch_proposals(now, inputs);
+        if is_timer_due || !inputs.is_empty() {
+            self.step(now, is_timer_due, inputs);
         }
         // Those that were answered now need not be waited for.
-        self.gather(now, inputs);
+        self.batch_proposals(now, inputs);
         if !inputs.is_empty() {
             self.step(now, false, inputs);
         }
     }
 
-    fn end(self) {
-        for mailbox in &self.exits.mailboxes {
+    fn on_close(self) {
+        for mailbox in &self.sinks.mailboxes {
             mailbox.stopped();
         }
     }
 }
 
 impl Consensus {
-    pub(crate) fn new(mut node: Node, clock: Clock, state: Arc<ServerState>, exits: Exits) -> Self {
+    pub(crate) fn new(
+        mut node: Node,
+        clock: Clock,
+        state: Arc<ServerState>,
+        sinks: OutputSinks,
+    ) -> Self {
         assert!(
-            exits.mailboxes.len().is_power_of_two(),
+            sinks.mailboxes.len().is_power_of_two(),
             "tickets are dealt by a mask"
         );
-        let replies = exits.mailboxes.iter().map(|_| Vec::new()).collect();
+        let replies = sinks.mailboxes.iter().map(|_| Vec::new()).collect();
         let published = node.status();
-        node.set_stopwatch(since_first_asked);
+        node.set_stopwatch(stopwatch);
         Self {
             node,
             clock,
             state,
-            exits,
-            gathering: Gathering::new(),
+            sinks,
+            batcher: ProposalBatcher::new(),
             replies,
-            log_work: Vec::new(),
+            wal_work: Vec::new(),
             outputs: Vec::new(),
             store_advanced: false,
             published,
         }
     }
 
-    fn gather(&mut self, now: Time, inputs: &mut Vec<Input>) {
+    fn batch_proposals(&mut self, now: Time, inputs: &mut Vec<Input>) {
         // A single member has no rounds, and its log gathers by itself.
-        let under_way = match self.published.members.len() {
+        let in_flight = match self.published.members.len() {
             1 => 0,
             _ => self.published.proposals_pending,
         };
-        self.gathering.sift(now, under_way, inputs);
+        self.batcher.hold_or_release(now, in_flight, inputs);
     }
 
     /// Gives the node a batch, and passes on what comes of it.
-    fn step(&mut self, now: Time, is_woken: bool, inputs: &mut Vec<Input>) {
+    fn step(&mut self, now: Time, is_timer_due: bool, inputs: &mut Vec<Input>) {
         // First the timer: inputs without end must not keep it from running.
-        if is_woken {
+        if is_timer_due {
             self.node.handle(now, Input::Wake);
         }
         for input in inputs.drain(..) {
@@ -157,18 +162,18 @@ impl Consensus {
         }
         let mut outputs = std::mem::take(&mut self.outputs);
         self.node.flush(&mut outputs);
-        self.take_up_tokens(&mut outputs);
+        self.apply_token_changes(&mut outputs);
         self.publish();
-        self.measure();
+        self.record_metrics();
         for output in outputs.drain(..) {
             self.route(output);
         }
         self.outputs = outputs;
-        self.hand_over();
+        self.flush_outputs();
     }
 
     /// A client that sees in the status that a login is applied must find its token.
-    fn take_up_tokens(&self, outputs: &mut Vec<Output>) {
+    fn apply_token_changes(&self, outputs: &mut Vec<Output>) {
         outputs.retain_mut(|output| match output {
             Output::Token(change) => {
                 self.state.guard.on_change(change.clone());
@@ -192,7 +197,7 @@ impl Consensus {
     }
 
     /// Passes on what the node has measured of this batch.
-    fn measure(&mut self) {
+    fn record_metrics(&mut self) {
         let (work, slow) = (&self.state.metrics.work, self.state.limits.slow_apply);
         for applied in self.node.take_applied() {
             work.request_applied(&applied, slow);
@@ -213,20 +218,20 @@ impl Consensus {
 
     fn route(&mut self, output: Output) {
         match output {
-            Output::Send { to, message } => self.exits.peers.send(to, message),
-            Output::Write(write) => self.log_work.push(replica::Work::Append(write)),
+            Output::Send { to, message } => self.sinks.peers.send(to, message),
+            Output::Write(write) => self.wal_work.push(replica::Work::Append(write)),
             Output::ReadEntries {
                 first,
                 last,
                 bytes_max,
             } => {
-                self.log_work.push(replica::Work::Read {
+                self.wal_work.push(replica::Work::Read {
                     first,
                     last,
                     bytes_max,
                 });
             }
-            Output::Checkpoint(job) => self.exits.checkpoints.push(checkpointer::Work::Write(job)),
+            Output::Checkpoint(job) => self.sinks.checkpoints.push(checkpointer::Work::Write(job)),
             Output::Reply { ticket, result } => {
                 let slot = slot_of(ticket, self.replies.len());
                 self.replies[slot].push(Reply { ticket, result });
@@ -234,40 +239,42 @@ impl Consensus {
             Output::SendSnapshot { to, message } => {
                 let message = Box::new(message);
                 let work = checkpointer::Work::Send { to, message };
-                self.exits.checkpoints.push(work);
+                self.sinks.checkpoints.push(work);
             }
-            Output::Discard(install) => self.log_work.push(replica::Work::Discard(install)),
+            Output::Discard(install) => self.wal_work.push(replica::Work::Discard(install)),
             Output::GatherHashes {
                 number,
                 revision,
                 peers,
             } => {
-                let question = Question {
+                let query = HashQuery {
                     number,
                     revision,
                     peers,
                 };
                 // The peer thread ends before this one; then nothing is compared any more.
-                let _ = self.exits.comparisons.send(question);
+                let _ = self.sinks.hash_queries.send(query);
             }
-            Output::Compared(findings) => comparison::log_findings(self.state.member, &findings),
+            Output::Compared(findings) => {
+                corruption_check::log_findings(self.state.member, &findings)
+            }
             Output::StoreAdvanced => self.store_advanced = true,
             Output::Token(_) => unreachable!("taken up before"),
-            Output::Peers(peers) => self.exits.peers.update(peers),
+            Output::Peers(peers) => self.sinks.peers.update(peers),
             Output::Stop(reason) => {
                 error!(reason = %reason, "stopping the member");
                 // The main thread may be gone already: then the process is ending anyway.
-                let _ = self.exits.stop.send(reason);
+                let _ = self.sinks.stop.send(reason);
             }
         }
     }
 
     /// Wakes the threads that this batch is for.
-    fn hand_over(&mut self) {
-        self.exits.log.append(&mut self.log_work);
-        self.exits.peers.flush();
+    fn flush_outputs(&mut self) {
+        self.sinks.wal.append(&mut self.wal_work);
+        self.sinks.peers.flush();
         let advanced = std::mem::take(&mut self.store_advanced);
-        for (mailbox, replies) in self.exits.mailboxes.iter().zip(&mut self.replies) {
+        for (mailbox, replies) in self.sinks.mailboxes.iter().zip(&mut self.replies) {
             mailbox.deliver(replies, advanced);
         }
     }
@@ -275,16 +282,16 @@ impl Consensus {
 
 /// Whether these inputs cost a node little that has so many entries still to apply. Requests lead to no applying by
 /// themselves, so that threads of clients never do that.
-fn are_short(inputs: &[Input], mut unapplied: u64) -> bool {
+fn are_cheap(inputs: &[Input], mut unapplied: u64) -> bool {
     inputs.iter().all(|input| match input {
         Input::Request { request, .. } => matches!(
             request,
             Request::Propose(_) | Request::ReadIndex | Request::LeaseRenew(_)
         ),
-        Input::Written(_) => unapplied <= FEW_ENTRIES,
+        Input::Written(_) => unapplied <= INLINE_ENTRIES_MAX,
         Input::Receive { message, .. } => {
             unapplied += message.entries.len() as u64;
-            unapplied <= FEW_ENTRIES
+            unapplied <= INLINE_ENTRIES_MAX
         }
         _ => false,
     })
@@ -304,12 +311,12 @@ fn log_versions(before: &Status, after: &Status) {
     if before.cluster_version != after.cluster_version {
         let from = before.cluster_version.as_deref().unwrap_or_default();
         let to = after.cluster_version.as_deref().unwrap_or_default();
-        let what = if from.is_empty() {
+        let message = if from.is_empty() {
             "set initial cluster version"
         } else {
             "updated cluster version"
         };
-        info!(from, to, "{what}");
+        info!(from, to, "{message}");
     }
     // One to the version of this server ends when all members have it; one to an earlier version, when it is cancelled.
     let target = |status: &Status| {
@@ -342,8 +349,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn others_stand_in_for_plain_requests_and_for_few_entries() {
-        let ask = |request| Input::Request {
+    fn only_simple_requests_and_small_applies_run_inline() {
+        let input_for = |request| Input::Request {
             ticket: Ticket(1),
             request,
         };
@@ -354,19 +361,25 @@ mod tests {
                 ..Message::default()
             },
         };
-        assert!(are_short(&[ask(Request::ReadIndex)], 1_000));
-        assert!(!are_short(
-            &[ask(Request::ReadIndex), ask(Request::LeaseLeases)],
+        assert!(are_cheap(&[input_for(Request::ReadIndex)], 1_000));
+        assert!(!are_cheap(
+            &[
+                input_for(Request::ReadIndex),
+                input_for(Request::LeaseLeases)
+            ],
             0
         ));
-        assert!(are_short(&[Input::Written(WriteNumber(1))], FEW_ENTRIES));
-        assert!(!are_short(
+        assert!(are_cheap(
             &[Input::Written(WriteNumber(1))],
-            FEW_ENTRIES + 1
+            INLINE_ENTRIES_MAX
         ));
-        assert!(are_short(&[append(1), append(1)], FEW_ENTRIES - 2));
-        assert!(!are_short(&[append(1), append(1)], FEW_ENTRIES - 1));
+        assert!(!are_cheap(
+            &[Input::Written(WriteNumber(1))],
+            INLINE_ENTRIES_MAX + 1
+        ));
+        assert!(are_cheap(&[append(1), append(1)], INLINE_ENTRIES_MAX - 2));
+        assert!(!are_cheap(&[append(1), append(1)], INLINE_ENTRIES_MAX - 1));
         // A transport may say so while it holds its locks.
-        assert!(!are_short(&[Input::Unreachable(MemberId(2))], 0));
+        assert!(!are_cheap(&[Input::Unreachable(MemberId(2))], 0));
     }
 }

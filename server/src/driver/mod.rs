@@ -1,17 +1,17 @@
 //! The threads around the node: the consensus thread that owns it, the log thread, the checkpoint thread, the packing
 //! thread, and what joins them.
 
+mod batching;
 pub(crate) mod checkpointer;
+pub(crate) mod compression;
 pub(crate) mod consensus;
-mod gathering;
-pub(crate) mod log_writer;
-pub(crate) mod packing;
+pub(crate) mod incremental_sync;
 pub(crate) mod peers;
 mod segments;
 pub(crate) mod snapshots;
-pub(crate) mod stepwise;
 #[cfg(all(test, not(madsim)))]
 mod tests;
 pub mod tickets;
+pub(crate) mod wal_writer;
 
 pub use crate::{clock, queue};

@@ -9,28 +9,28 @@ use quorate_proto::raftpb::Message;
 
 /// The messages of one batch.
 #[derive(Debug)]
-pub(crate) struct Peers {
+pub(crate) struct PeerOutbox {
     transport: Arc<Transport>,
-    waiting: Vec<(MemberId, Message)>,
+    buffered: Vec<(MemberId, Message)>,
 }
 
-impl Peers {
+impl PeerOutbox {
     pub(crate) fn new(transport: Arc<Transport>) -> Self {
         Self {
             transport,
-            waiting: Vec::new(),
+            buffered: Vec::new(),
         }
     }
 
     /// Adds a message to the batch.
     pub(crate) fn send(&mut self, to: MemberId, message: Message) {
-        self.waiting.push((to, message));
+        self.buffered.push((to, message));
     }
 
     /// Sends the batch.
     pub(crate) fn flush(&mut self) {
-        if !self.waiting.is_empty() {
-            self.transport.send(std::mem::take(&mut self.waiting));
+        if !self.buffered.is_empty() {
+            self.transport.send(std::mem::take(&mut self.buffered));
         }
     }
 

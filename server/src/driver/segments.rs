@@ -4,28 +4,32 @@
 //! In a member's process that is a thread; under madsim, where no disk takes time, it is done at once.
 
 use quorate_core::disk::{Disk, DiskError};
-use quorate_core::wal::{Purge, SegmentOrder};
+use quorate_core::wal::{Purge, SegmentRequest};
 use tracing::warn;
 
 #[cfg(madsim)]
-pub(crate) use self::at_once::Segments;
+pub(crate) use self::at_once::SegmentWorker;
 #[cfg(not(madsim))]
-pub(crate) use self::beside::Segments;
-use super::log_writer::give_up;
-use super::stepwise::{Stepwise, StepwiseFile};
+pub(crate) use self::threaded::SegmentWorker;
+use super::incremental_sync::{IncrementalSyncDisk, IncrementalSyncFile};
+use super::wal_writer::exit_on_wal_error;
 use crate::host::SharedDisk;
 
 /// A file of zeros; without one the log makes its own.
 fn prepare<D: SharedDisk>(
-    disk: &mut Stepwise<D>,
-    order: &SegmentOrder,
+    disk: &mut IncrementalSyncDisk<D>,
+    order: &SegmentRequest,
 ) -> Result<D::File, DiskError> {
     // The log tries again itself when it must, and then fails for good.
-    let made = order.make(disk).map(StepwiseFile::into_inner);
-    if let Some(error) = made.as_ref().err().filter(|_| !disk.cancel.is_set()) {
+    let preallocated = order.make(disk).map(IncrementalSyncFile::into_inner);
+    if let Some(error) = preallocated
+        .as_ref()
+        .err()
+        .filter(|_| !disk.cancel.is_set())
+    {
         warn!(error = %error, "cannot preallocate a WAL segment");
     }
-    made
+    preallocated
 }
 
 /// Removes the preallocated segment at shutdown, if the WAL has not used it.
@@ -39,82 +43,82 @@ fn remove_spare(disk: &mut impl Disk, path: Option<&str>) {
 /// Removes the next segment. A log whose files do not go as they should is not to be written on.
 fn remove_one<F>(disk: &mut impl Disk, purge: &mut Purge<F>) {
     if let Err(error) = purge.step(disk) {
-        give_up(&error.into());
+        exit_on_wal_error(&error.into());
     }
 }
 
 #[cfg(not(madsim))]
-mod beside {
+mod threaded {
     use std::collections::VecDeque;
     use std::sync::mpsc::{Receiver, RecvTimeoutError, SendError, Sender, channel};
     use std::thread::JoinHandle;
     use std::time::{Duration, Instant};
 
     use quorate_core::disk::DiskError;
-    use quorate_core::wal::{Purge, SegmentOrder};
+    use quorate_core::wal::{Purge, SegmentRequest};
     use tracing::warn;
 
-    use super::{Stepwise, prepare, remove_one, remove_spare};
-    use crate::driver::stepwise::Cancel;
+    use super::{IncrementalSyncDisk, prepare, remove_one, remove_spare};
+    use crate::driver::incremental_sync::CancelFlag;
     use crate::host::SharedDisk;
 
     /// The thread that prepares and removes segments; it ends when this is dropped.
     #[derive(Debug)]
-    pub(crate) struct Segments<D: SharedDisk> {
+    pub(crate) struct SegmentWorker<D: SharedDisk> {
         disk: D,
-        orders: Sender<Order<D::File>>,
-        made: Receiver<Result<D::File, DiskError>>,
+        jobs: Sender<SegmentJob<D::File>>,
+        preallocated: Receiver<Result<D::File, DiskError>>,
         /// The path of the last order.
         spare: Option<String>,
-        cancel: Cancel,
+        cancel: CancelFlag,
         thread: Option<JoinHandle<()>>,
     }
 
     #[derive(Debug)]
-    pub(super) enum Order<F> {
-        Make(SegmentOrder),
+    pub(super) enum SegmentJob<F> {
+        Preallocate(SegmentRequest),
         Remove(Purge<F>),
     }
 
     /// What the thread has: removals go on while nothing is to be made, which the log may soon wait for.
-    pub(super) struct Orders<F> {
-        coming: Receiver<Order<F>>,
+    pub(super) struct SegmentJobs<F> {
+        receiver: Receiver<SegmentJob<F>>,
         purges: VecDeque<Purge<F>>,
         /// Before the next removal: as long as the last one took.
-        rest: Duration,
+        pause: Duration,
     }
 
-    impl<F> Orders<F> {
-        pub(super) fn new(coming: Receiver<Order<F>>) -> Self {
+    impl<F> SegmentJobs<F> {
+        pub(super) fn new(receiver: Receiver<SegmentJob<F>>) -> Self {
             Self {
-                coming,
+                receiver,
                 purges: VecDeque::new(),
-                rest: Duration::ZERO,
+                pause: Duration::ZERO,
             }
         }
 
         /// The next segment to make; none at the end. Removes others until there is one.
-        pub(super) fn next(
+        pub(super) fn next_order(
             &mut self,
             mut remove: impl FnMut(&mut Purge<F>),
-        ) -> Option<SegmentOrder> {
+        ) -> Option<SegmentRequest> {
             loop {
                 let order = match self.purges.front_mut() {
-                    None => self.coming.recv().map_err(RecvTimeoutError::from),
-                    Some(purge) if purge.left() == 0 => {
+                    None => self.receiver.recv().map_err(RecvTimeoutError::from),
+                    Some(purge) if purge.remaining() == 0 => {
                         self.purges.pop_front();
                         continue;
                     }
                     // The disk is for the log in between.
-                    Some(purge) => self.coming.recv_timeout(self.rest).inspect_err(|_| {
-                        let began = Instant::now();
+                    Some(purge) => self.receiver.recv_timeout(self.pause).inspect_err(|_| {
+                        let started = Instant::now();
                         remove(purge);
-                        self.rest = began.elapsed();
+                        self.pause = started.elapsed();
                     }),
                 };
                 match order {
-                    Ok(Order::Make(order)) => return Some(order),
-                    Ok(Order::Remove(purge)) => self.purges.push_back(purge),
+                    Ok(SegmentJob::Preallocate(order)) => return Some(order),
+                    Ok(SegmentJob::Remove(purge)) => self.purges.push_back(purge),
                     Err(RecvTimeoutError::Disconnected) if self.purges.is_empty() => return None,
                     Err(_) => {}
                 }
@@ -122,18 +126,19 @@ mod beside {
         }
     }
 
-    impl<D: SharedDisk> Segments<D> {
+    impl<D: SharedDisk> SegmentWorker<D> {
         pub(crate) fn start(disk: D) -> Self {
-            let mut own = disk.clone();
-            let mut stepwise = Stepwise::new(disk.clone());
-            let cancel = stepwise.cancel.clone();
-            let (orders, coming) = channel();
-            let (maker, made) = channel();
+            let mut purge_disk = disk.clone();
+            let mut incremental = IncrementalSyncDisk::new(disk.clone());
+            let cancel = incremental.cancel.clone();
+            let (jobs, receiver) = channel();
+            let (results, preallocated) = channel();
             let thread = std::thread::Builder::new().name("segments".to_owned());
             let thread = thread.spawn(move || {
-                let mut orders = Orders::new(coming);
-                while let Some(order) = orders.next(|purge| remove_one(&mut own, purge)) {
-                    if maker.send(prepare(&mut stepwise, &order)).is_err() {
+                let mut jobs = SegmentJobs::new(receiver);
+                while let Some(order) = jobs.next_order(|purge| remove_one(&mut purge_disk, purge))
+                {
+                    if results.send(prepare(&mut incremental, &order)).is_err() {
                         return;
                     }
                 }
@@ -144,8 +149,8 @@ mod beside {
             }
             Self {
                 disk,
-                orders,
-                made,
+                jobs,
+                preallocated,
                 spare: None,
                 cancel,
                 thread: thread.ok(),
@@ -155,7 +160,7 @@ mod beside {
         /// Finishes the pending removals, and removes the preallocated segment.
         pub(crate) fn close(mut self) {
             self.cancel.set();
-            drop(self.orders);
+            drop(self.jobs);
             if let Some(thread) = self.thread {
                 thread.join().expect("a panic ends the process");
             }
@@ -163,26 +168,27 @@ mod beside {
         }
 
         /// Has a segment prepared.
-        pub(crate) fn order(&mut self, order: SegmentOrder) {
+        pub(crate) fn preallocate(&mut self, order: SegmentRequest) {
             self.spare = Some(order.path.clone());
             // Without the thread the log makes its own.
-            let _ = self.orders.send(Order::Make(order));
+            let _ = self.jobs.send(SegmentJob::Preallocate(order));
         }
 
         /// Has segments removed.
         pub(crate) fn remove(&mut self, purge: Purge<D::File>) {
             // Without the thread it is done here.
-            if let Err(SendError(Order::Remove(mut purge))) = self.orders.send(Order::Remove(purge))
+            if let Err(SendError(SegmentJob::Remove(mut purge))) =
+                self.jobs.send(SegmentJob::Remove(purge))
             {
-                while purge.left() > 0 {
+                while purge.remaining() > 0 {
                     remove_one(&mut self.disk, &mut purge);
                 }
             }
         }
 
         /// The outcome of an order, once it is known.
-        pub(crate) fn take(&mut self) -> Option<Result<D::File, DiskError>> {
-            self.made.try_recv().ok()
+        pub(crate) fn take_preallocated(&mut self) -> Option<Result<D::File, DiskError>> {
+            self.preallocated.try_recv().ok()
         }
     }
 }
@@ -190,23 +196,23 @@ mod beside {
 #[cfg(madsim)]
 mod at_once {
     use quorate_core::disk::DiskError;
-    use quorate_core::wal::{Purge, SegmentOrder};
+    use quorate_core::wal::{Purge, SegmentRequest};
 
-    use super::{Stepwise, prepare, remove_one, remove_spare};
+    use super::{IncrementalSyncDisk, prepare, remove_one, remove_spare};
     use crate::host::SharedDisk;
 
     /// The segment that was prepared last.
     #[derive(Debug)]
-    pub(crate) struct Segments<D: SharedDisk> {
-        disk: Stepwise<D>,
+    pub(crate) struct SegmentWorker<D: SharedDisk> {
+        disk: IncrementalSyncDisk<D>,
         made: Option<Result<D::File, DiskError>>,
         /// The path of the last order.
         spare: Option<String>,
     }
 
-    impl<D: SharedDisk> Segments<D> {
+    impl<D: SharedDisk> SegmentWorker<D> {
         pub(crate) fn start(disk: D) -> Self {
-            let disk = Stepwise::new(disk);
+            let disk = IncrementalSyncDisk::new(disk);
             Self {
                 disk,
                 made: None,
@@ -220,21 +226,21 @@ mod at_once {
         }
 
         /// Has a segment prepared.
-        pub(crate) fn order(&mut self, order: SegmentOrder) {
-            self.made = Some(prepare(&mut self.disk, &order));
+        pub(crate) fn order(&mut self, order: SegmentRequest) {
+            self.preallocated = Some(prepare(&mut self.disk, &order));
             self.spare = Some(order.path);
         }
 
         /// Has segments removed.
         pub(crate) fn remove(&mut self, mut purge: Purge<D::File>) {
-            while purge.left() > 0 {
+            while purge.remaining() > 0 {
                 remove_one(&mut self.disk, &mut purge);
             }
         }
 
         /// The outcome of an order, once it is known.
         pub(crate) fn take(&mut self) -> Option<Result<D::File, DiskError>> {
-            self.made.take()
+            self.preallocated.take_preallocated()
         }
     }
 }
@@ -249,12 +255,12 @@ mod tests {
     use quorate_core::wal::{Metadata, Options, Wal};
     use quorate_proto::raftpb::{ConfState, Entry, HardState};
 
-    use super::beside::{Order, Orders};
+    use super::threaded::{SegmentJob, SegmentJobs};
     use super::*;
     use crate::disk::MmapDisk;
 
     #[test]
-    fn a_segment_that_is_wanted_is_made_before_old_ones_go() {
+    fn preallocation_has_priority_over_purging() {
         let directory = tempfile::tempdir().unwrap();
         let mut disk = MmapDisk::open(directory.path().join("data")).unwrap();
         disk.make_directory("member").unwrap();
@@ -292,26 +298,26 @@ mod tests {
         wal.sync().unwrap();
         let count = || disk.list("member/wal").unwrap().len();
         let all = count();
-        let purge = wal.leave_before(Index(10), 1).unwrap();
-        let left = purge.left();
+        let purge = wal.detach_before(Index(10), 1).unwrap();
+        let left = purge.remaining();
         assert!(left > 5);
 
-        let order = SegmentOrder {
+        let order = SegmentRequest {
             path: "member/wal/0.tmp".to_owned(),
             length: 4096,
         };
-        let (sender, coming) = channel();
-        let mut orders = Orders::new(coming);
-        sender.send(Order::Remove(purge)).unwrap();
-        sender.send(Order::Make(order.clone())).unwrap();
+        let (sender, receiver) = channel();
+        let mut jobs = SegmentJobs::new(receiver);
+        sender.send(SegmentJob::Remove(purge)).unwrap();
+        sender.send(SegmentJob::Preallocate(order.clone())).unwrap();
         let mut own = disk.clone();
         assert_eq!(
-            orders.next(|purge| remove_one(&mut own, purge)),
+            jobs.next_order(|purge| remove_one(&mut own, purge)),
             Some(order)
         );
         assert_eq!(count(), all);
         drop(sender);
-        assert_eq!(orders.next(|purge| remove_one(&mut own, purge)), None);
+        assert_eq!(jobs.next_order(|purge| remove_one(&mut own, purge)), None);
         assert_eq!(count(), all - left);
     }
 }

@@ -17,7 +17,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use hyper::body::Body;
 use quorate_core::boundary::Input;
-use quorate_core::checkpoint::Arrival;
+use quorate_core::checkpoint::SnapshotFileWriter;
 use quorate_core::lease;
 use quorate_core::replica;
 use quorate_core::types::{Index, MemberId};
@@ -30,53 +30,53 @@ use crate::metrics::Metrics;
 use crate::queue::Queue;
 
 /// Told when a step is done, or why it cannot be.
-type Taken = oneshot::Sender<Result<(), String>>;
+type Ack = oneshot::Sender<Result<(), String>>;
 
 /// A step of an arrival; `number` tells arrivals apart.
 #[derive(Debug)]
 pub(crate) enum Work {
     Begin {
-        number: u64,
+        id: u64,
         index: Index,
     },
-    Part {
-        number: u64,
+    Chunk {
+        id: u64,
         bytes: Bytes,
-        taken: Taken,
+        ack: Ack,
     },
     /// All of it is there.
     Finish {
-        number: u64,
+        id: u64,
         message: Box<Message>,
-        taken: Taken,
+        ack: Ack,
     },
     Abandon {
-        number: u64,
+        id: u64,
     },
 }
 
 /// The peer port's side.
 #[derive(Debug)]
-pub(crate) struct Intake {
+pub(crate) struct SnapshotReceiver {
     work: Arc<Queue<Work>>,
-    numbers: AtomicU64,
+    next_id: AtomicU64,
     /// One at a time: a leader sends no second one, and two would cost the disk twice.
-    place: Semaphore,
+    slot: Semaphore,
 }
 
 /// Ends an arrival that did not come to its end, even when the connection is gone and with it the task that waited.
-struct Ongoing<'a> {
-    intake: &'a Intake,
-    number: u64,
-    is_over: bool,
+struct TransferGuard<'a> {
+    receiver: &'a SnapshotReceiver,
+    id: u64,
+    is_finished: bool,
 }
 
-impl Intake {
+impl SnapshotReceiver {
     pub(crate) fn new(work: Arc<Queue<Work>>) -> Self {
         Self {
             work,
-            numbers: AtomicU64::new(0),
-            place: Semaphore::new(1),
+            next_id: AtomicU64::new(0),
+            slot: Semaphore::new(1),
         }
     }
 
@@ -84,116 +84,102 @@ impl Intake {
     pub(crate) async fn store<B>(
         &self,
         message: Message,
-        mut image: IncomingSnapshot<B>,
+        mut incoming: IncomingSnapshot<B>,
     ) -> Result<u64, String>
     where
         B: Body<Data = Bytes> + Send + Unpin,
         B::Error: Display,
     {
-        let place = self.place.try_acquire();
-        let _place = place.map_err(|_| "another snapshot is already being received".to_owned())?;
-        let number = self.numbers.fetch_add(1, Ordering::Relaxed) + 1;
+        let slot = self.slot.try_acquire();
+        let _slot = slot.map_err(|_| "another snapshot is already being received".to_owned())?;
+        let id = self.next_id.fetch_add(1, Ordering::Relaxed) + 1;
         let snapshot = message
             .snapshot
             .as_ref()
             .ok_or("the message contains no snapshot")?;
         let index = Index(snapshot.metadata.index);
-        let mut ongoing = Ongoing {
-            intake: self,
-            number,
-            is_over: false,
+        let mut guard = TransferGuard {
+            receiver: self,
+            id,
+            is_finished: false,
         };
-        self.work.push(Work::Begin { number, index });
+        self.work.push(Work::Begin { id, index });
         let mut length = 0;
-        while let Some(bytes) = image.next().await? {
+        while let Some(bytes) = incoming.next().await? {
             length += bytes.len() as u64;
-            let (taken, done) = oneshot::channel();
-            self.work.push(Work::Part {
-                number,
-                bytes,
-                taken,
-            });
-            answered(done).await?;
+            let (ack, done) = oneshot::channel();
+            self.work.push(Work::Chunk { id, bytes, ack });
+            wait_for_ack(done).await?;
         }
-        let (taken, done) = oneshot::channel();
+        let (ack, done) = oneshot::channel();
         let message = Box::new(message);
-        self.work.push(Work::Finish {
-            number,
-            message,
-            taken,
-        });
-        ongoing.is_over = true;
-        answered(done).await?;
+        self.work.push(Work::Finish { id, message, ack });
+        guard.is_finished = true;
+        wait_for_ack(done).await?;
         Ok(length)
     }
 }
 
-async fn answered(done: oneshot::Receiver<Result<(), String>>) -> Result<(), String> {
+async fn wait_for_ack(done: oneshot::Receiver<Result<(), String>>) -> Result<(), String> {
     done.await
         .unwrap_or_else(|_| Err("the member is shutting down".to_owned()))
 }
 
-impl Drop for Ongoing<'_> {
+impl Drop for TransferGuard<'_> {
     fn drop(&mut self) {
-        if !self.is_over {
-            let number = self.number;
-            self.intake.work.push(Work::Abandon { number });
+        if !self.is_finished {
+            let id = self.id;
+            self.receiver.work.push(Work::Abandon { id });
         }
     }
 }
 
 /// The state of the thread.
-pub(crate) struct Store<D: SharedDisk> {
+pub(crate) struct SnapshotWriter<D: SharedDisk> {
     disk: D,
     inbox: Arc<Queue<Input>>,
     lease: lease::Config,
     metrics: Arc<Metrics>,
     /// Arrivals under way, or why they failed.
-    arrivals: BTreeMap<u64, Result<Begun<D>, String>>,
+    transfers: BTreeMap<u64, Result<IncomingTransfer<D>, String>>,
 }
 
 /// An arrival, and when it began.
-struct Begun<D: SharedDisk> {
-    arrival: Arrival<D>,
-    began: Instant,
+struct IncomingTransfer<D: SharedDisk> {
+    arrival: SnapshotFileWriter<D>,
+    started: Instant,
 }
 
-impl<D: SharedDisk> Worker for Store<D> {
+impl<D: SharedDisk> Worker for SnapshotWriter<D> {
     type Item = Work;
 
     fn work(&mut self, batch: &mut Vec<Work>) {
         for work in batch.drain(..) {
             match work {
-                Work::Begin { number, index } => {
-                    let begun = Arrival::begin(self.disk.clone(), index, number);
-                    let began = Instant::now();
-                    let begun = begun
-                        .map(|arrival| Begun { arrival, began })
+                Work::Begin { id, index } => {
+                    let transfer = SnapshotFileWriter::begin(self.disk.clone(), index, id);
+                    let started = Instant::now();
+                    let transfer = transfer
+                        .map(|arrival| IncomingTransfer { arrival, started })
                         .map_err(|error| error.to_string());
-                    self.arrivals.insert(number, begun);
+                    self.transfers.insert(id, transfer);
                 }
-                Work::Part {
-                    number,
-                    bytes,
-                    taken,
-                } => {
-                    let written = match self.arrivals.get_mut(&number) {
-                        Some(Ok(begun)) => begun.arrival.write(&bytes).map_err(|e| e.to_string()),
+                Work::Chunk { id, bytes, ack } => {
+                    let written = match self.transfers.get_mut(&id) {
+                        Some(Ok(transfer)) => {
+                            transfer.arrival.write(&bytes).map_err(|e| e.to_string())
+                        }
                         Some(Err(error)) => Err(error.clone()),
                         None => Err("the snapshot transfer was aborted".to_owned()),
                     };
                     // The task that waited may be gone.
-                    let _ = taken.send(written);
+                    let _ = ack.send(written);
                 }
-                Work::Finish {
-                    number,
-                    message,
-                    taken,
-                } => {
-                    let _ = taken.send(self.finish(number, *message));
+                Work::Finish { id, message, ack } => {
+                    let _ = ack.send(self.finish(id, *message));
                 }
-                Work::Abandon { number } => {
-                    if let Some(Ok(Begun { arrival, .. })) = self.arrivals.remove(&number) {
+                Work::Abandon { id } => {
+                    if let Some(Ok(IncomingTransfer { arrival, .. })) = self.transfers.remove(&id) {
                         // What stays is removed at the next start.
                         let _ = arrival.abandon();
                     }
@@ -202,15 +188,15 @@ impl<D: SharedDisk> Worker for Store<D> {
         }
     }
 
-    fn end(self) {
-        for begun in self.arrivals.into_values().flatten() {
+    fn on_close(self) {
+        for transfer in self.transfers.into_values().flatten() {
             // If this fails, the next start removes the file.
-            let _ = begun.arrival.abandon();
+            let _ = transfer.arrival.abandon();
         }
     }
 }
 
-impl<D: SharedDisk> Store<D> {
+impl<D: SharedDisk> SnapshotWriter<D> {
     pub(crate) fn new(
         disk: D,
         inbox: Arc<Queue<Input>>,
@@ -222,27 +208,27 @@ impl<D: SharedDisk> Store<D> {
             inbox,
             lease,
             metrics,
-            arrivals: BTreeMap::new(),
+            transfers: BTreeMap::new(),
         }
     }
 
     /// Makes the image durable, reads it, and gives both to the node.
-    fn finish(&mut self, number: u64, message: Message) -> Result<(), String> {
-        let arrival = self
-            .arrivals
-            .remove(&number)
+    fn finish(&mut self, id: u64, message: Message) -> Result<(), String> {
+        let transfer = self
+            .transfers
+            .remove(&id)
             .ok_or("the snapshot transfer was aborted")??;
         let work = &self.metrics.work;
-        let synced = Instant::now();
-        let finished = arrival.arrival.finish();
+        let sync_started = Instant::now();
+        let finished = transfer.arrival.finish();
         let arrived = finished.map_err(|error| error.to_string())?;
-        work.image_synced.observe(synced.elapsed());
-        work.image_saved.observe(arrival.began.elapsed());
+        work.image_synced.observe(sync_started.elapsed());
+        work.image_saved.observe(transfer.started.elapsed());
         work.installing.add(1);
-        let read = replica::read_arrived(&mut self.disk, arrived, self.lease);
+        let read = replica::load_received_snapshot(&mut self.disk, arrived, self.lease);
         work.installing.add(-1);
-        let mut image = read.map_err(|error| error.to_string())?;
-        match image.reconcile(&message) {
+        let mut snapshot = read.map_err(|error| error.to_string())?;
+        match snapshot.reconcile(&message) {
             Ok(Some(reconciliation)) => crate::bootstrap::log_reconciliation(&reconciliation),
             Ok(None) => {}
             Err(error) => tracing::warn!(error = error.to_string(), "rejected a snapshot"),
@@ -250,7 +236,7 @@ impl<D: SharedDisk> Store<D> {
         self.inbox.push(Input::SnapshotReceived {
             from: MemberId(message.from),
             message,
-            image,
+            image: snapshot,
         });
         Ok(())
     }

@@ -9,13 +9,13 @@ use quorate_core::node::{Node, Recovered};
 use quorate_core::replica::Work;
 use quorate_core::types::{ClusterId, MemberId, Ticket};
 use quorate_core::wal::Metadata;
-use quorate_net::peer::{Identity, Transport, Wire};
+use quorate_net::peer::{Identity, Transport, TransportConfig};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::raftpb::{Message, MessageType};
 use tokio::sync::mpsc::unbounded_channel;
 
-use super::consensus::{Consensus, Exits};
-use super::peers::Peers;
+use super::consensus::{Consensus, OutputSinks};
+use super::peers::PeerOutbox;
 use crate::bootstrap::lease_config;
 use crate::clock::Clock;
 use crate::config::{Outcome, parse};
@@ -53,17 +53,22 @@ fn follower(state: &Arc<ServerState>) -> Consensus {
         process: 1,
     };
     let runtime = tokio::runtime::Handle::current();
-    let transport = Transport::new(identity, Wire::new(Duration::ZERO), runtime, drop);
-    let exits = Exits {
+    let transport = Transport::new(
+        identity,
+        TransportConfig::new(Duration::ZERO),
+        runtime,
+        drop,
+    );
+    let exits = OutputSinks {
         mailboxes: vec![Arc::default()],
-        log: Arc::default(),
+        wal: Arc::default(),
         checkpoints: Arc::default(),
-        peers: Peers::new(Arc::new(transport)),
-        comparisons: unbounded_channel().0,
+        peers: PeerOutbox::new(Arc::new(transport)),
+        hash_queries: unbounded_channel().0,
         stop: unbounded_channel().0,
     };
-    let log = Arc::clone(&exits.log);
-    let node = Node::patient(config, recovered, clock.now());
+    let log = Arc::clone(&exits.wal);
+    let node = Node::without_tick_advance(config, recovered, clock.now());
     let mut consensus = Consensus::new(node, clock, Arc::clone(state), exits);
     let message = Message {
         r#type: MessageType::MsgHeartbeat.into(),
@@ -89,7 +94,7 @@ fn follower(state: &Arc<ServerState>) -> Consensus {
 }
 
 #[tokio::test]
-async fn a_proposal_waits_for_others_while_many_are_open_but_not_for_ever() {
+async fn proposal_is_held_under_load_until_the_batch_deadline() {
     let state = state(Limits::default());
     let mut consensus = follower(&state);
     let propose = |id| {

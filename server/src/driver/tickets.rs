@@ -17,7 +17,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tickets_find_their_slot_even_when_the_counter_wraps() {
+    fn slot_is_recovered_when_the_counter_wraps() {
         for started in [0, 1_700_000_000_000, (1 << 40) - 1] {
             for slot in 0..8 {
                 let mut ids = RequestIds::new(MemberId(0x1234), started, slot, 8);

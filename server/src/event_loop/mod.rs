@@ -11,14 +11,14 @@
 //! were ready by then. Everything of an event loop stays on its thread: an [`EventLoop`] is a reference to it that
 //! connections and services hold, and that works nowhere else.
 
-mod conduct;
-mod ending;
+mod classifier;
 mod requests;
+pub(crate) mod scheduler;
 mod session;
 mod socket;
+mod teardown;
 #[cfg(all(test, not(madsim)))]
 pub(crate) mod tests;
-pub(crate) mod turn;
 mod watches;
 
 use std::cell::{Cell, RefCell};
@@ -37,20 +37,20 @@ use quorate_core::types::{Ticket, Time};
 use quorate_core::watch::HubConfig;
 use quorate_net::peer::Transport;
 
-pub(crate) use self::ending::Ending;
-use self::requests::Requests;
-pub(crate) use self::session::Session;
+use self::requests::OpenRequests;
+use self::scheduler::Scheduler;
+pub(crate) use self::session::TlsSession;
 use self::socket::Socket;
-pub(crate) use self::socket::{Coalesced, Heard};
-use self::turn::Turns;
+pub(crate) use self::socket::{CoalescingStream, LastRead};
+pub(crate) use self::teardown::Teardown;
 use self::watches::Watches;
-use crate::clock::{Clock, since_first_asked};
+use crate::clock::{Clock, stopwatch};
 use crate::mailbox::{Delivery, Mailbox};
 use crate::queue::Queue;
 use crate::state::ServerState;
 
 /// How old the numbers of watches and clients may be.
-const COUNT_INTERVAL: Duration = Duration::from_secs(1);
+const METRICS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What an event loop needs of the rest of the server.
 #[derive(Clone, Debug)]
@@ -74,25 +74,25 @@ pub struct LoopParts {
 /// A reference to the event loop of this thread. Services must be able to go to other threads, by their traits; one that
 /// did would panic here.
 #[derive(Clone)]
-pub(crate) struct EventLoop(Fragile<Rc<Local>>);
+pub(crate) struct EventLoop(Fragile<Rc<LoopState>>);
 
 /// What belongs to one event loop.
-struct Local {
+struct LoopState {
     inbox: Arc<Queue<Input>>,
     mailbox: Arc<Mailbox>,
     state: Arc<ServerState>,
-    requests: RefCell<Requests>,
+    requests: RefCell<OpenRequests>,
     watches: RefCell<Watches>,
     clock: Clock,
     peers: Option<Arc<Transport>>,
     dirty: RefCell<Vec<Arc<Socket>>>,
     /// The socket of the turn in slices, once it is dirty: no answer of others is to wait for its writing.
-    held: RefCell<Vec<Arc<Socket>>>,
+    deferred_sockets: RefCell<Vec<Arc<Socket>>>,
     /// Whether the tick is going to look at the outbox and the dirty sockets anyway.
     scheduled: Cell<bool>,
     /// Until when the tick sleeps if nothing happens.
-    waits_until: Cell<Time>,
-    turns: Turns,
+    sleep_deadline: Cell<Time>,
+    scheduler: Scheduler,
 }
 
 impl fmt::Debug for EventLoop {
@@ -110,17 +110,17 @@ impl EventLoop {
             progress_interval: limits.watch_progress_interval,
             seed: parts.seed,
         };
-        let local = Local {
+        let local = LoopState {
             watches: RefCell::new(Watches::new(
                 hub,
                 parts.clock,
                 parts.state.view.clone(),
-                parts.state.watch_numbers(),
+                parts.state.register_watch_gauges(),
                 Arc::clone(&parts.mailbox),
             )),
             clock: parts.clock,
             peers: parts.peers,
-            requests: RefCell::new(Requests::new(
+            requests: RefCell::new(OpenRequests::new(
                 parts.ids,
                 limits.open_requests_max,
                 limits.open_bytes_max,
@@ -129,15 +129,15 @@ impl EventLoop {
             mailbox: parts.mailbox,
             state: parts.state,
             dirty: RefCell::default(),
-            held: RefCell::default(),
+            deferred_sockets: RefCell::default(),
             scheduled: Cell::new(false),
-            waits_until: Cell::new(Time::NEVER),
-            turns: Turns::default(),
+            sleep_deadline: Cell::new(Time::NEVER),
+            scheduler: Scheduler::default(),
         };
         Self(Fragile::new(Rc::new(local)))
     }
 
-    fn local(&self) -> &Local {
+    fn local(&self) -> &LoopState {
         self.0.get()
     }
 
@@ -152,13 +152,13 @@ impl EventLoop {
     }
 
     /// How many inputs wait for the node.
-    pub(crate) fn inputs_waiting(&self) -> u64 {
+    pub(crate) fn inbox_len(&self) -> u64 {
         self.local().inbox.len() as u64
     }
 
     /// Asks the node something. The answer comes once; dropping the future drops the answer only.
-    pub(crate) fn request(&self, request: Request) -> Answer<'_> {
-        self.request_as(self.take_ticket(), request)
+    pub(crate) fn request(&self, request: Request) -> ResponseFuture<'_> {
+        self.request_with_ticket(self.take_ticket(), request)
     }
 
     /// Draws a ticket for [`EventLoop::request_as`]: a proposal needs it inside its header.
@@ -167,16 +167,20 @@ impl EventLoop {
     }
 
     /// Asks the node something under a ticket drawn before.
-    pub(crate) fn request_as(&self, ticket: Ticket, request: Request) -> Answer<'_> {
+    pub(crate) fn request_with_ticket(
+        &self,
+        ticket: Ticket,
+        request: Request,
+    ) -> ResponseFuture<'_> {
         let local = self.local();
         let opened = local.requests.borrow_mut().open(ticket, request);
         if opened.is_ok() {
             local.schedule();
         }
-        Answer {
+        ResponseFuture {
             event_loop: self,
             ticket,
-            refused: opened.err(),
+            rejection: opened.err(),
             open: true,
         }
     }
@@ -190,11 +194,11 @@ impl EventLoop {
     pub(crate) fn watches<R>(&self, work: impl FnOnce(&mut Watches) -> R) -> R {
         let local = self.local();
         let mut watches = local.watches.borrow_mut();
-        let done = work(&mut watches);
-        if watches.deadline() < local.waits_until.get() {
+        let output = work(&mut watches);
+        if watches.deadline() < local.sleep_deadline.get() {
             local.schedule();
         }
-        done
+        output
     }
 
     /// The tick task.
@@ -203,22 +207,22 @@ impl EventLoop {
         let mut wakers = Vec::new();
         loop {
             self.wait().await;
-            self.local().hand_out(&mut delivery, &mut wakers);
+            self.local().dispatch_delivery(&mut delivery, &mut wakers);
             // What was just woken runs first, so that its writes and requests leave with this tick.
-            turn::pass_to_ready().await;
-            self.local().send();
-            self.local().write();
+            scheduler::yield_to_ready().await;
+            self.local().send_requests();
+            self.local().write_sockets();
         }
     }
 
     /// Keeps the numbers of this event loop's watches and clients fresh for metrics.
-    pub(crate) async fn count_forever(self) {
-        let mut interval = tokio::time::interval(COUNT_INTERVAL);
+    pub(crate) async fn refresh_metrics_forever(self) {
+        let mut interval = tokio::time::interval(METRICS_INTERVAL);
         loop {
             interval.tick().await;
-            self.local().watches.borrow().count();
+            self.local().watches.borrow().update_lag();
             let metrics = &self.state().metrics;
-            metrics.thread().costs.go_on(since_first_asked());
+            metrics.thread().costs.advance(stopwatch());
         }
     }
 
@@ -239,8 +243,8 @@ impl EventLoop {
     /// Has the tick write this socket.
     fn schedule_write(&self, socket: Arc<Socket>) {
         let local = self.local();
-        if local.turns.is_slice() {
-            return local.held.borrow_mut().push(socket);
+        if local.scheduler.is_slice() {
+            return local.deferred_sockets.borrow_mut().push(socket);
         }
         local.dirty.borrow_mut().push(socket);
         local.schedule();
@@ -249,71 +253,73 @@ impl EventLoop {
 
 /// The answer to one request.
 #[derive(Debug)]
-pub(crate) struct Answer<'a> {
+pub(crate) struct ResponseFuture<'a> {
     event_loop: &'a EventLoop,
     ticket: Ticket,
-    refused: Option<RequestError>,
+    rejection: Option<RequestError>,
     /// Whether the event loop still knows the ticket on behalf of this future.
     open: bool,
 }
 
-impl Future for Answer<'_> {
+impl Future for ResponseFuture<'_> {
     type Output = Result<Response, RequestError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         assert!(self.open, "polled after it was ready");
-        if let Some(refused) = self.refused.take() {
+        if let Some(rejection) = self.rejection.take() {
             self.open = false;
-            return Poll::Ready(Err(refused));
+            return Poll::Ready(Err(rejection));
         }
         let mut requests = self.event_loop.local().requests.borrow_mut();
-        let answer = requests.poll(self.ticket, context.waker());
+        let response = requests.poll(self.ticket, context.waker());
         drop(requests);
-        self.open = answer.is_pending();
-        answer
+        self.open = response.is_pending();
+        response
     }
 }
 
-impl Drop for Answer<'_> {
+impl Drop for ResponseFuture<'_> {
     fn drop(&mut self) {
-        if self.open && self.refused.is_none() {
+        if self.open && self.rejection.is_none() {
             let mut requests = self.event_loop.local().requests.borrow_mut();
             requests.abandon(self.ticket);
         }
     }
 }
 
-impl Local {
+impl LoopState {
     fn schedule(&self) {
-        if !self.turns.is_slice() && !self.scheduled.replace(true) {
+        if !self.scheduler.is_slice() && !self.scheduled.replace(true) {
             self.mailbox.schedule();
         }
     }
 
     /// A turn in slices is over: what it has asked and written leaves.
-    fn release(&self) {
-        self.dirty.borrow_mut().append(&mut self.held.borrow_mut());
+    fn release_deferred(&self) {
+        self.dirty
+            .borrow_mut()
+            .append(&mut self.deferred_sockets.borrow_mut());
         self.schedule();
     }
 
     /// Whether the tick has something to hand over, in or out.
     fn is_tick_due(&self) -> bool {
-        self.scheduled.get() || self.mailbox.has_news()
+        self.scheduled.get() || self.mailbox.has_delivery()
     }
 
     /// Where the next reason to tick arrives, and when there is one anyway.
     fn next_tick(&self) -> (&Mailbox, Option<std::time::Instant>) {
         let deadline = self.watches.borrow().deadline();
-        self.waits_until.set(deadline);
+        self.sleep_deadline.set(deadline);
         (&self.mailbox, self.clock.instant(deadline))
     }
 
-    fn hand_out(&self, delivery: &mut Delivery, wakers: &mut Vec<Waker>) {
+    fn dispatch_delivery(&self, delivery: &mut Delivery, wakers: &mut Vec<Waker>) {
         self.scheduled.set(true);
         self.mailbox.take(delivery);
         {
             let mut requests = self.requests.borrow_mut();
-            requests.answer(&mut delivery.replies, wakers);
+            requests.complete(&mut delivery.replies, wakers);
             if delivery.stopped {
                 requests.stop(wakers);
             }
@@ -327,16 +333,16 @@ impl Local {
         }
     }
 
-    fn send(&self) {
+    fn send_requests(&self) {
         self.scheduled.set(false);
         self.inbox
-            .append_or_work(self.requests.borrow_mut().outbox());
+            .append_or_run_inline(self.requests.borrow_mut().outbox());
     }
 
-    fn write(&self) {
+    fn write_sockets(&self) {
         let dirty = mem::take(&mut *self.dirty.borrow_mut());
         for socket in &dirty {
-            socket.write_waiting();
+            socket.flush();
         }
         let mut emptied = dirty;
         emptied.clear();

@@ -14,15 +14,15 @@ use quorate_core::types::Ticket;
 
 use crate::mailbox::Reply;
 
-type Answer = Result<Response, RequestError>;
+type RequestResult = Result<Response, RequestError>;
 
 /// Open requests and those about to leave.
 #[derive(Debug)]
-pub(super) struct Requests {
+pub(super) struct OpenRequests {
     ids: RequestIds,
     /// What the next tick hands over.
     outbox: Vec<Input>,
-    open: HashMap<u64, Open, BuildHasherDefault<TicketHasher>>,
+    open: HashMap<u64, OpenRequest, BuildHasherDefault<TicketHasher>>,
     /// The sum of `Open::bytes`.
     open_bytes: usize,
     requests_max: usize,
@@ -32,21 +32,21 @@ pub(super) struct Requests {
 }
 
 #[derive(Debug)]
-struct Open {
+struct OpenRequest {
     /// The size of the proposal, for the bound.
     bytes: usize,
-    state: State,
+    state: RequestState,
 }
 
 #[derive(Debug)]
-enum State {
+enum RequestState {
     Waiting(Option<Waker>),
-    Answered(Answer),
+    Completed(RequestResult),
     /// Its caller has gone.
     Abandoned,
 }
 
-impl Requests {
+impl OpenRequests {
     pub(super) fn new(ids: RequestIds, requests_max: usize, bytes_max: usize) -> Self {
         Self {
             ids,
@@ -84,9 +84,9 @@ impl Requests {
         self.open_bytes += bytes;
         let before = self.open.insert(
             ticket.0,
-            Open {
+            OpenRequest {
                 bytes,
-                state: State::Waiting(None),
+                state: RequestState::Waiting(None),
             },
         );
         assert!(before.is_none(), "ticket {} is open twice", ticket.0);
@@ -100,27 +100,27 @@ impl Requests {
     }
 
     /// The answer of an open request, or a note to wake `waker` when it comes.
-    pub(super) fn poll(&mut self, ticket: Ticket, waker: &Waker) -> Poll<Answer> {
+    pub(super) fn poll(&mut self, ticket: Ticket, waker: &Waker) -> Poll<RequestResult> {
         let open = self
             .open
             .get_mut(&ticket.0)
             .expect("a future polls its ticket until it has the answer");
         match &mut open.state {
-            State::Waiting(waiting) => {
+            RequestState::Waiting(waiting) => {
                 match waiting {
                     Some(known) => known.clone_from(waker),
                     None => *waiting = Some(waker.clone()),
                 }
                 Poll::Pending
             }
-            State::Answered(_) => {
+            RequestState::Completed(_) => {
                 let open = self.open.remove(&ticket.0).expect("it was found above");
-                let State::Answered(answer) = open.state else {
+                let RequestState::Completed(complete) = open.state else {
                     unreachable!("matched above")
                 };
-                Poll::Ready(answer)
+                Poll::Ready(complete)
             }
-            State::Abandoned => unreachable!("an abandoned ticket has no future"),
+            RequestState::Abandoned => unreachable!("an abandoned ticket has no future"),
         }
     }
 
@@ -129,26 +129,26 @@ impl Requests {
         let Some(open) = self.open.get_mut(&ticket.0) else {
             return;
         };
-        if matches!(open.state, State::Answered(_)) {
+        if matches!(open.state, RequestState::Completed(_)) {
             self.open.remove(&ticket.0);
         } else {
-            open.state = State::Abandoned;
+            open.state = RequestState::Abandoned;
         }
     }
 
     /// Takes in answers and collects the wakers of those that wait for them.
-    pub(super) fn answer(&mut self, replies: &mut Vec<Reply>, wakers: &mut Vec<Waker>) {
+    pub(super) fn complete(&mut self, replies: &mut Vec<Reply>, wakers: &mut Vec<Waker>) {
         for Reply { ticket, result } in replies.drain(..) {
             let Some(open) = self.open.get_mut(&ticket.0) else {
                 continue;
             };
             self.open_bytes -= std::mem::take(&mut open.bytes);
-            match std::mem::replace(&mut open.state, State::Answered(result)) {
-                State::Waiting(waker) => wakers.extend(waker),
-                State::Abandoned => {
+            match std::mem::replace(&mut open.state, RequestState::Completed(result)) {
+                RequestState::Waiting(waker) => wakers.extend(waker),
+                RequestState::Abandoned => {
                     self.open.remove(&ticket.0);
                 }
-                State::Answered(_) => panic!("request {} was answered twice", ticket.0),
+                RequestState::Completed(_) => panic!("request {} was answered twice", ticket.0),
             }
         }
     }
@@ -158,11 +158,11 @@ impl Requests {
         self.stopped = true;
         self.outbox.clear();
         self.open
-            .retain(|_, open| !matches!(open.state, State::Abandoned));
+            .retain(|_, open| !matches!(open.state, RequestState::Abandoned));
         for open in self.open.values_mut() {
-            if let State::Waiting(waker) = &mut open.state {
+            if let RequestState::Waiting(waker) = &mut open.state {
                 wakers.extend(waker.take());
-                open.state = State::Answered(Err(RequestError::Stopped));
+                open.state = RequestState::Completed(Err(RequestError::Stopped));
             }
         }
     }
@@ -198,21 +198,21 @@ mod tests {
     use super::*;
 
     #[derive(Default)]
-    struct Count(AtomicUsize);
+    struct WakeCounter(AtomicUsize);
 
-    impl Wake for Count {
+    impl Wake for WakeCounter {
         fn wake(self: Arc<Self>) {
             self.0.fetch_add(1, Ordering::Relaxed);
         }
     }
 
-    fn requests() -> Requests {
-        Requests::new(RequestIds::new(MemberId(1), 0, 0, 1), 2, 100)
+    fn requests() -> OpenRequests {
+        OpenRequests::new(RequestIds::new(MemberId(1), 0, 0, 1), 2, 100)
     }
 
-    fn answer(requests: &mut Requests, ticket: Ticket) -> Vec<Waker> {
+    fn complete(requests: &mut OpenRequests, ticket: Ticket) -> Vec<Waker> {
         let mut wakers = Vec::new();
-        requests.answer(
+        requests.complete(
             &mut vec![Reply {
                 ticket,
                 result: Ok(Response::ReadReady),
@@ -223,16 +223,16 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_wakes_its_future_and_is_given_once() {
+    fn reply_wakes_its_future_and_is_returned_once() {
         let mut requests = requests();
-        let count = Arc::new(Count::default());
+        let count = Arc::new(WakeCounter::default());
         let waker = Waker::from(Arc::clone(&count));
         let ticket = requests.take_ticket();
         requests
             .open(ticket, Request::ReadIndex)
             .expect("there is room");
         assert!(requests.poll(ticket, &waker).is_pending());
-        answer(&mut requests, ticket)
+        complete(&mut requests, ticket)
             .into_iter()
             .for_each(Waker::wake);
         assert_eq!(count.0.load(Ordering::Relaxed), 1);
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn abandoned_requests_count_until_the_node_answers() {
+    fn abandoned_requests_count_until_the_node_replies() {
         let mut requests = requests();
         let (first, second) = (requests.take_ticket(), requests.take_ticket());
         requests
@@ -259,7 +259,7 @@ mod tests {
             requests.open(third, Request::ReadIndex),
             Err(RequestError::RequestTooManyRequests)
         );
-        assert!(answer(&mut requests, first).is_empty());
+        assert!(complete(&mut requests, first).is_empty());
         requests
             .open(third, Request::ReadIndex)
             .expect("the answer made room");
@@ -273,12 +273,12 @@ mod tests {
             .open(first, Request::Propose(Bytes::from(vec![0; 100])))
             .expect("there is room");
         assert!(requests.is_full());
-        answer(&mut requests, first);
+        complete(&mut requests, first);
         assert!(!requests.is_full());
     }
 
     #[test]
-    fn a_stopped_node_answers_everything() {
+    fn stop_fails_open_and_later_requests() {
         let mut requests = requests();
         let ticket = requests.take_ticket();
         requests

@@ -3,9 +3,9 @@
 //! Owns no socket; under madsim there is no TLS.
 
 #[cfg(not(madsim))]
-pub(crate) use self::real::Session;
+pub(crate) use self::real::TlsSession;
 #[cfg(madsim)]
-pub(crate) use self::simulated::Session;
+pub(crate) use self::simulated::TlsSession;
 
 #[cfg(not(madsim))]
 mod real {
@@ -16,9 +16,9 @@ mod real {
 
     /// One connection's keys and half-done records.
     #[derive(Debug)]
-    pub(crate) struct Session(Box<ServerConnection>);
+    pub(crate) struct TlsSession(Box<ServerConnection>);
 
-    impl Session {
+    impl TlsSession {
         pub(crate) fn new(connection: ServerConnection) -> Self {
             Self(Box::new(connection))
         }
@@ -30,7 +30,7 @@ mod real {
 
         /// Reads records from the socket; zero is its end.
         pub(crate) fn receive(&mut self, stream: &Stream) -> io::Result<usize> {
-            let received = self.0.read_tls(&mut Direct(stream))?;
+            let received = self.0.read_tls(&mut NonBlockingIo(stream))?;
             self.0
                 .process_new_packets()
                 .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
@@ -49,25 +49,25 @@ mod real {
 
         /// Writes records to the socket.
         pub(crate) fn send(&mut self, stream: &Stream) -> io::Result<usize> {
-            self.0.write_tls(&mut Direct(stream))
+            self.0.write_tls(&mut NonBlockingIo(stream))
         }
 
         /// Says that nothing comes any more.
-        pub(crate) fn say_goodbye(&mut self) {
+        pub(crate) fn send_close_notify(&mut self) {
             self.0.send_close_notify();
         }
     }
 
     /// The socket as rustls reads and writes it: never waiting.
-    struct Direct<'a>(&'a Stream);
+    struct NonBlockingIo<'a>(&'a Stream);
 
-    impl io::Read for Direct<'_> {
+    impl io::Read for NonBlockingIo<'_> {
         fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
             self.0.try_read(into)
         }
     }
 
-    impl Write for Direct<'_> {
+    impl Write for NonBlockingIo<'_> {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
             self.0.try_write(bytes)
         }
@@ -90,9 +90,9 @@ mod simulated {
 
     /// There is none.
     #[derive(Debug)]
-    pub(crate) enum Session {}
+    pub(crate) enum TlsSession {}
 
-    impl Session {
+    impl TlsSession {
         pub(crate) fn read(&mut self, _into: &mut [u8]) -> io::Result<usize> {
             match *self {}
         }
@@ -113,7 +113,7 @@ mod simulated {
             match *self {}
         }
 
-        pub(crate) fn say_goodbye(&mut self) {
+        pub(crate) fn send_close_notify(&mut self) {
             match *self {}
         }
     }

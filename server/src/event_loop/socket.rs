@@ -19,12 +19,12 @@ use quorate_net::rt::{ConnectionPermit, Stream};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 
-use super::{Ending, EventLoop, Session, turn};
-use crate::clients;
+use super::{EventLoop, Teardown, TlsSession, scheduler};
+use crate::accounting;
 use crate::metrics::{Counter, ThreadMetrics};
 
 /// A writer with this much waiting must wait itself.
-const WAITING_BYTES_MAX: usize = 256 * 1024;
+const WRITE_BUFFER_BYTES_MAX: usize = 256 * 1024;
 
 /// Bytes that are read at once: what is read is worked off before anybody looks whose turn it is.
 const READ_BYTES_MAX: usize = 16 * 1024;
@@ -33,14 +33,14 @@ const READ_BYTES_MAX: usize = 16 * 1024;
 const SLICE_BYTES_MAX: usize = 1024;
 
 /// A buffer that grew beyond this is given back when it is empty.
-const BUFFER_KEPT_MAX: usize = 64 * 1024;
+const IDLE_BUFFER_BYTES_MAX: usize = 64 * 1024;
 
 /// One connection's socket.
 #[derive(Debug)]
 pub(super) struct Socket {
     stream: Stream,
     /// How long the client may take nothing of what waits; none is forever.
-    patience: Option<Duration>,
+    write_timeout: Option<Duration>,
     outgoing: Mutex<Outgoing>,
     /// Held here because a socket with unsent data outlives its connection's task.
     _permit: Option<ConnectionPermit>,
@@ -48,9 +48,9 @@ pub(super) struct Socket {
 
 #[derive(Debug, Default)]
 struct Outgoing {
-    waiting: BytesMut,
+    buffer: BytesMut,
     /// Makes records of what waits, and keeps those that the socket did not take; none in plain text.
-    session: Option<Session>,
+    session: Option<TlsSession>,
     /// In the event loop's list of dirty sockets, or held by a draining task: `waiting` will be written.
     scheduled: bool,
     /// The task that waits for room in the buffer, or for it to be empty.
@@ -61,18 +61,18 @@ struct Outgoing {
 
 impl Socket {
     /// Writes what waits; for the tick.
-    pub(super) fn write_waiting(self: &Arc<Self>) {
+    pub(super) fn flush(self: &Arc<Self>) {
         let mut outgoing = self.lock();
         self.drain(&mut outgoing);
-        let blocked = if outgoing.waiting.len() < WAITING_BYTES_MAX {
+        let blocked = if outgoing.buffer.len() < WRITE_BUFFER_BYTES_MAX {
             outgoing.blocked.take()
         } else {
             None
         };
-        if outgoing.is_over() {
+        if outgoing.is_done() {
             outgoing.scheduled = false;
         } else {
-            tokio::spawn(drain_slowly(Arc::clone(self)));
+            tokio::spawn(drain_in_background(Arc::clone(self)));
         }
         drop(outgoing);
         if let Some(blocked) = blocked {
@@ -82,7 +82,7 @@ impl Socket {
 
     /// Writes as much as the socket takes now; a failure drops the rest and is kept for the writer.
     fn drain(&self, outgoing: &mut Outgoing) {
-        while !outgoing.is_over() {
+        while !outgoing.is_done() {
             match outgoing.write_to(&self.stream) {
                 Ok(0) => outgoing.fail(io::ErrorKind::WriteZero),
                 Ok(_) => {}
@@ -91,8 +91,8 @@ impl Socket {
                 Err(error) => outgoing.fail(error.kind()),
             }
         }
-        if outgoing.waiting.capacity() > BUFFER_KEPT_MAX {
-            outgoing.waiting = BytesMut::new();
+        if outgoing.buffer.capacity() > IDLE_BUFFER_BYTES_MAX {
+            outgoing.buffer = BytesMut::new();
         }
     }
 
@@ -111,9 +111,9 @@ impl Socket {
 
 impl Outgoing {
     /// Whether nothing is left to be written, or nothing can be.
-    fn is_over(&self) -> bool {
+    fn is_done(&self) -> bool {
         self.failed.is_some()
-            || (self.waiting.is_empty()
+            || (self.buffer.is_empty()
                 && self
                     .session
                     .as_ref()
@@ -123,24 +123,24 @@ impl Outgoing {
     /// Writes some of what waits; gives how many bytes the socket took.
     fn write_to(&mut self, stream: &Stream) -> io::Result<usize> {
         let Some(session) = &mut self.session else {
-            let written = stream.try_write(&self.waiting)?;
-            self.waiting.advance(written);
+            let written = stream.try_write(&self.buffer)?;
+            self.buffer.advance(written);
             return Ok(written);
         };
-        let encrypted = session.encrypt(&self.waiting)?;
-        self.waiting.advance(encrypted);
+        let encrypted = session.encrypt(&self.buffer)?;
+        self.buffer.advance(encrypted);
         session.send(stream)
     }
 
     fn fail(&mut self, kind: io::ErrorKind) {
         self.failed = Some(kind);
-        self.waiting.clear();
+        self.buffer.clear();
     }
 }
 
 /// Writes on whenever the socket takes more, until nothing waits.
-async fn drain_slowly(socket: Arc<Socket>) {
-    end_if_untaken(&socket.stream, socket.patience);
+async fn drain_in_background(socket: Arc<Socket>) {
+    set_user_timeout(&socket.stream, socket.write_timeout);
     loop {
         let writable = socket.stream.writable().await;
         let mut outgoing = socket.lock();
@@ -148,21 +148,21 @@ async fn drain_slowly(socket: Arc<Socket>) {
             Ok(()) => socket.drain(&mut outgoing),
             Err(error) => outgoing.fail(error.kind()),
         }
-        let blocked = if outgoing.waiting.len() < WAITING_BYTES_MAX {
+        let blocked = if outgoing.buffer.len() < WRITE_BUFFER_BYTES_MAX {
             outgoing.blocked.take()
         } else {
             None
         };
-        let over = outgoing.is_over();
-        if over {
+        let is_done = outgoing.is_done();
+        if is_done {
             outgoing.scheduled = false;
-            end_if_untaken(&socket.stream, None);
+            set_user_timeout(&socket.stream, None);
         }
         drop(outgoing);
         if let Some(blocked) = blocked {
             blocked.wake();
         }
-        if over {
+        if is_done {
             return;
         }
     }
@@ -170,21 +170,21 @@ async fn drain_slowly(socket: Arc<Socket>) {
 
 /// When the last bytes came from a client.
 #[derive(Clone, Debug)]
-pub(crate) struct Heard(Arc<Mutex<Instant>>);
+pub(crate) struct LastRead(Arc<Mutex<Instant>>);
 
-impl Heard {
-    pub(crate) fn last(&self) -> Instant {
+impl LastRead {
+    pub(crate) fn get(&self) -> Instant {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn note(&self) {
+    fn touch(&self) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
     }
 }
 
 /// The connection's side of a [`Socket`]: what HTTP reads from and writes to.
 #[derive(Debug)]
-pub(crate) struct Coalesced {
+pub(crate) struct CoalescingStream {
     event_loop: EventLoop,
     socket: Arc<Socket>,
     /// Bytes read ahead: to tell HTTP/2 from HTTP/1, or beyond what a slice takes.
@@ -192,28 +192,28 @@ pub(crate) struct Coalesced {
     /// Whether its bytes are those of a gRPC client, which are counted.
     is_grpc: bool,
     /// Whether the socket carries TLS.
-    is_session: bool,
+    is_tls: bool,
     /// Where its end is told first; none if it may be told to all at once.
-    ending: Option<Ending>,
-    heard: Heard,
+    teardown: Option<Teardown>,
+    last_read: LastRead,
 }
 
-impl Coalesced {
+impl CoalescingStream {
     /// With a session if its bytes are TLS.
     pub(crate) fn new(
         event_loop: EventLoop,
         stream: Stream,
-        session: Option<Session>,
+        session: Option<TlsSession>,
         permit: Option<ConnectionPermit>,
     ) -> Self {
-        let is_session = session.is_some();
+        let is_tls = session.is_some();
         let outgoing = Outgoing {
             session,
             ..Outgoing::default()
         };
         let socket = Socket {
             stream,
-            patience: event_loop.state().limits.patience(),
+            write_timeout: event_loop.state().limits.write_timeout(),
             outgoing: Mutex::new(outgoing),
             _permit: permit,
         };
@@ -222,25 +222,28 @@ impl Coalesced {
             socket: Arc::new(socket),
             read_ahead: Bytes::new(),
             is_grpc: false,
-            is_session,
-            ending: None,
-            heard: Heard(Arc::new(Mutex::new(Instant::now()))),
+            is_tls,
+            teardown: None,
+            last_read: LastRead(Arc::new(Mutex::new(Instant::now()))),
         }
     }
 
     /// Tells when its client was last heard.
-    pub(crate) fn heard(&self) -> Heard {
-        self.heard.clone()
+    pub(crate) fn last_read(&self) -> LastRead {
+        self.last_read.clone()
     }
 
     /// Has the calls of this connection ended before it hears of its own end.
-    pub(crate) fn end_slowly(&mut self) -> Ending {
-        self.ending.insert(Ending::default()).clone()
+    pub(crate) fn enable_teardown(&mut self) -> Teardown {
+        self.teardown.insert(Teardown::default()).clone()
     }
 
     /// Whether the end of the socket has to wait, which calls have yet to be ended for.
-    fn must_wait_to_end(&self, context: &Context<'_>) -> bool {
-        let must_wait = self.ending.as_ref().is_some_and(|ending| !ending.begin());
+    fn must_defer_close(&self, context: &Context<'_>) -> bool {
+        let must_wait = self
+            .teardown
+            .as_ref()
+            .is_some_and(|teardown| !teardown.on_disconnect());
         if must_wait {
             context.waker().wake_by_ref();
         }
@@ -248,7 +251,7 @@ impl Coalesced {
     }
 
     /// Begins anew with what was read to tell one protocol from the other.
-    pub(crate) fn reread(mut self, first: Bytes, is_grpc: bool) -> Self {
+    pub(crate) fn unread(mut self, first: Bytes, is_grpc: bool) -> Self {
         self.read_ahead = [first, self.read_ahead].concat().into();
         self.is_grpc = is_grpc;
         self
@@ -270,11 +273,7 @@ impl Coalesced {
     }
 
     /// Reads what a session makes of the records that have arrived.
-    fn poll_read_session(
-        &self,
-        context: &mut Context<'_>,
-        into: &mut [u8],
-    ) -> Poll<io::Result<usize>> {
+    fn poll_read_tls(&self, context: &mut Context<'_>, into: &mut [u8]) -> Poll<io::Result<usize>> {
         loop {
             let mut outgoing = self.socket.lock();
             let session = outgoing.session.as_mut().expect("it was looked at before");
@@ -296,8 +295,8 @@ impl Coalesced {
     }
 
     /// How many of the bytes that were read are passed on now.
-    fn passed_on(&self, length: usize) -> usize {
-        match self.event_loop.local().turns.is_slice() {
+    fn read_limit(&self, length: usize) -> usize {
+        match self.event_loop.local().scheduler.is_slice() {
             true => length.min(SLICE_BYTES_MAX),
             false => length,
         }
@@ -315,23 +314,23 @@ impl Coalesced {
     fn append(&self, context: &Context<'_>, slices: &[io::IoSlice<'_>]) -> Poll<io::Result<usize>> {
         let mut outgoing = self.socket.lock();
         if let Some(kind) = outgoing.failed {
-            if self.must_wait_to_end(context) {
+            if self.must_defer_close(context) {
                 // Nobody will read it.
                 return Poll::Ready(Ok(slices.iter().map(|slice| slice.len()).sum()));
             }
             return Poll::Ready(Err(kind.into()));
         }
-        if outgoing.waiting.len() >= WAITING_BYTES_MAX {
+        if outgoing.buffer.len() >= WRITE_BUFFER_BYTES_MAX {
             outgoing.blocked = Some(context.waker().clone());
             assert!(outgoing.scheduled, "what waits has a writer");
             return Poll::Pending;
         }
         let mut appended = 0;
         for slice in slices {
-            outgoing.waiting.extend_from_slice(slice);
+            outgoing.buffer.extend_from_slice(slice);
             appended += slice.len();
         }
-        clients::count_sent(appended);
+        accounting::count_sent(appended);
         self.count(|thread| &thread.client_sent_bytes, appended);
         if appended > 0 {
             self.socket.schedule(&self.event_loop, outgoing);
@@ -340,51 +339,51 @@ impl Coalesced {
     }
 }
 
-impl AsyncRead for Coalesced {
+impl AsyncRead for CoalescingStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         if !self.read_ahead.is_empty() {
-            if turn::is_over(&self.event_loop, context) {
+            if scheduler::poll_expired(&self.event_loop, context) {
                 return Poll::Pending;
             }
-            let length = self.passed_on(self.read_ahead.len().min(into.remaining()));
+            let length = self.read_limit(self.read_ahead.len().min(into.remaining()));
             into.put_slice(&self.read_ahead.split_to(length));
             self.count(|thread| &thread.client_received_bytes, length);
             return Poll::Ready(Ok(()));
         }
         // HTTP/2 looks again for each call that it has read: that is to cost neither the clock nor a buffer. A failure
         // shows again below.
-        if !self.is_session && self.socket.stream.poll_read_ready(context).is_pending() {
+        if !self.is_tls && self.socket.stream.poll_read_ready(context).is_pending() {
             return Poll::Pending;
         }
-        if turn::is_over(&self.event_loop, context) {
+        if scheduler::poll_expired(&self.event_loop, context) {
             return Poll::Pending;
         }
-        let room = into.remaining().min(READ_BYTES_MAX);
-        let some = into.initialize_unfilled_to(room);
-        let read = if self.is_session {
-            ready!(self.poll_read_session(context, some))
+        let capacity = into.remaining().min(READ_BYTES_MAX);
+        let unfilled = into.initialize_unfilled_to(capacity);
+        let read = if self.is_tls {
+            ready!(self.poll_read_tls(context, unfilled))
         } else {
-            ready!(self.poll_read_plain(context, some))
+            ready!(self.poll_read_plain(context, unfilled))
         };
-        if !matches!(read, Ok(1..)) && self.must_wait_to_end(context) {
+        if !matches!(read, Ok(1..)) && self.must_defer_close(context) {
             return Poll::Pending;
         }
         let length = read?;
-        self.heard.note();
-        clients::count_received(length);
-        let passed = self.passed_on(length);
-        self.read_ahead = Bytes::copy_from_slice(&some[passed..length]);
-        into.advance(passed);
-        self.count(|thread| &thread.client_received_bytes, passed);
+        self.last_read.touch();
+        accounting::count_received(length);
+        let delivered = self.read_limit(length);
+        self.read_ahead = Bytes::copy_from_slice(&unfilled[delivered..length]);
+        into.advance(delivered);
+        self.count(|thread| &thread.client_received_bytes, delivered);
         Poll::Ready(Ok(()))
     }
 }
 
-impl AsyncWrite for Coalesced {
+impl AsyncWrite for CoalescingStream {
     fn poll_write(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -408,7 +407,7 @@ impl AsyncWrite for Coalesced {
     /// Does nothing on purpose: the tick writes.
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.socket.lock().failed {
-            Some(kind) if !self.must_wait_to_end(context) => Poll::Ready(Err(kind.into())),
+            Some(kind) if !self.must_defer_close(context) => Poll::Ready(Err(kind.into())),
             _ => Poll::Ready(Ok(())),
         }
     }
@@ -421,16 +420,16 @@ impl AsyncWrite for Coalesced {
         self.socket.drain(&mut outgoing);
         // The last word: nothing that waits could be encrypted after it.
         if let Outgoing {
-            waiting,
+            buffer,
             session: Some(session),
             ..
         } = &mut *outgoing
-            && waiting.is_empty()
+            && buffer.is_empty()
         {
-            session.say_goodbye();
+            session.send_close_notify();
             self.socket.drain(&mut outgoing);
         }
-        if !outgoing.is_over() {
+        if !outgoing.is_done() {
             outgoing.blocked = Some(context.waker().clone());
             self.socket.schedule(&self.event_loop, outgoing);
             return Poll::Pending;
@@ -450,13 +449,13 @@ impl AsyncWrite for Coalesced {
 /// This time also holds for the probes of a silent connection (`listener.rs`), which would end much later. So it is set
 /// only while something waits.
 #[cfg(not(madsim))]
-fn end_if_untaken(stream: &Stream, time: Option<Duration>) {
+fn set_user_timeout(stream: &Stream, timeout: Option<Duration>) {
     // Not so with unix sockets, whose other end is on this machine.
-    let _ = socket2::SockRef::from(stream).set_tcp_user_timeout(time);
+    let _ = socket2::SockRef::from(stream).set_tcp_user_timeout(timeout);
 }
 
 #[cfg(madsim)]
-fn end_if_untaken(_stream: &Stream, _time: Option<Duration>) {}
+fn set_user_timeout(_stream: &Stream, _time: Option<Duration>) {}
 
 #[cfg(not(madsim))]
 fn shutdown_write(stream: &Stream) -> io::Result<()> {

@@ -10,10 +10,10 @@ use quorate_core::types::{ClusterId, Index, MemberId, Revision, Term};
 use quorate_core::wal::Metadata;
 
 use super::{EventLoop, LoopParts};
-use crate::auth::Guard;
+use crate::auth::Authenticator;
 use crate::clock::Clock;
 use crate::config::{Outcome, parse};
-use crate::http::Pages;
+use crate::http::HttpEndpoints;
 use crate::metrics::{Identity, Metrics};
 use crate::state::{Limits, ServerState};
 
@@ -44,11 +44,11 @@ fn status() -> Status {
 
 /// What a member's event loops look at, without data.
 pub(crate) fn state(limits: Limits) -> Arc<ServerState> {
-    state_of(Store::new().view(), limits)
+    state_with_store(Store::new().view(), limits)
 }
 
 /// The same with these data.
-pub(crate) fn state_of(view: View, limits: Limits) -> Arc<ServerState> {
+pub(crate) fn state_with_store(view: View, limits: Limits) -> Arc<ServerState> {
     let Outcome::Run(config) = parse(&[], &[]) else {
         panic!("the defaults are legal")
     };
@@ -64,10 +64,10 @@ pub(crate) fn state_of(view: View, limits: Limits) -> Arc<ServerState> {
         },
         limits,
         view,
-        Guard::new(&config, Auth::default().view(), Clock::start()).expect("simple tokens"),
+        Authenticator::new(&config, Auth::default().view(), Clock::start()).expect("simple tokens"),
         status(),
         Arc::clone(&metrics),
-        Pages::new(&config, metrics, Vec::new()),
+        HttpEndpoints::new(&config, metrics, Vec::new()),
         std::path::PathBuf::new(),
     ))
 }

@@ -13,7 +13,7 @@ use quorate_proto::etcdserverpb as pb;
 
 use crate::clock::Clock;
 use crate::mailbox::Mailbox;
-use crate::state::WatchNumbers;
+use crate::state::WatchGauges;
 
 /// The hub with its clock, its store and its waiting streams.
 #[derive(Debug)]
@@ -22,14 +22,14 @@ pub(crate) struct Watches {
     clock: Clock,
     view: View,
     /// What to wake when a stream has something to say.
-    waiting: BTreeMap<StreamId, Waker>,
+    wakers: BTreeMap<StreamId, Waker>,
     /// What metrics see of this event loop.
-    numbers: Arc<WatchNumbers>,
+    gauges: Arc<WatchGauges>,
     streams: u64,
     /// Where the news of the store arrives.
     mailbox: Arc<Mailbox>,
     /// Whether it does: each write would wake an event loop that has no watches, too.
-    follows_store: bool,
+    subscribed_to_store: bool,
 }
 
 impl Watches {
@@ -37,18 +37,18 @@ impl Watches {
         config: HubConfig,
         clock: Clock,
         view: View,
-        numbers: Arc<WatchNumbers>,
+        gauges: Arc<WatchGauges>,
         mailbox: Arc<Mailbox>,
     ) -> Self {
         Self {
             hub: Hub::new(config),
             clock,
             view,
-            waiting: BTreeMap::new(),
-            numbers,
+            wakers: BTreeMap::new(),
+            gauges,
             streams: 0,
             mailbox,
-            follows_store: false,
+            subscribed_to_store: false,
         }
     }
 
@@ -61,7 +61,7 @@ impl Watches {
 
     /// Forgets a stream.
     pub(crate) fn close(&mut self, id: StreamId) {
-        self.waiting.remove(&id);
+        self.wakers.remove(&id);
         self.hub.close(id);
         self.streams -= 1;
         self.publish_counts();
@@ -75,13 +75,13 @@ impl Watches {
     /// Takes a request of a client.
     pub(crate) fn handle(&mut self, id: StreamId, request: pb::WatchRequest) {
         // Before the hub looks at the store, so that no revision is missed in between.
-        self.follow_store(true);
+        self.subscribe_to_store(true);
         self.hub.handle(self.clock.now(), id, request, &self.view);
         self.publish_counts();
     }
 
     /// Answers a creation that is not allowed.
-    pub(crate) fn refuse(
+    pub(crate) fn reject(
         &mut self,
         id: StreamId,
         create: &pb::WatchCreateRequest,
@@ -95,7 +95,7 @@ impl Watches {
         let response = self.hub.next(id, &self.view);
         self.publish_counts();
         if response.is_none() {
-            self.waiting
+            self.wakers
                 .entry(id)
                 .and_modify(|known| known.clone_from(waker))
                 .or_insert_with(|| waker.clone());
@@ -111,42 +111,42 @@ impl Watches {
         }
         self.hub.advance(now, &self.view);
         self.publish_counts();
-        self.follow_store(self.hub.follows_store());
+        self.subscribe_to_store(self.hub.follows_store());
         wakers.extend(
             self.hub
                 .ready()
                 .into_iter()
-                .filter_map(|id| self.waiting.remove(&id)),
+                .filter_map(|id| self.wakers.remove(&id)),
         );
     }
 
-    fn follow_store(&mut self, follows: bool) {
-        if self.follows_store != follows {
-            self.follows_store = follows;
-            self.mailbox.follow_store(follows);
+    fn subscribe_to_store(&mut self, subscribed: bool) {
+        if self.subscribed_to_store != subscribed {
+            self.subscribed_to_store = subscribed;
+            self.mailbox.subscribe_to_store(subscribed);
         }
     }
 
     /// Updates the lag gauge. This visits every watch, so it runs on a timer.
-    pub(crate) fn count(&self) {
-        self.numbers.lag.store(self.hub.lag(), Ordering::Relaxed);
+    pub(crate) fn update_lag(&self) {
+        self.gauges.lag.store(self.hub.lag(), Ordering::Relaxed);
     }
 
     /// Updates the gauges that take constant time. This runs after every change, so a client that
     /// has received a response also sees its effect in the metrics.
     fn publish_counts(&self) {
         let (watchers, behind) = self.hub.watchers();
-        let numbers = &self.numbers;
+        let gauges = &self.gauges;
         for (gauge, value) in [
-            (&numbers.streams, self.streams),
-            (&numbers.watchers, watchers as u64),
-            (&numbers.behind, behind as u64),
-            (&numbers.pending, self.hub.events_pending() as u64),
+            (&gauges.streams, self.streams),
+            (&gauges.watchers, watchers as u64),
+            (&gauges.behind, behind as u64),
+            (&gauges.pending, self.hub.events_pending() as u64),
         ] {
             gauge.store(value, Ordering::Relaxed);
         }
         if behind == 0 {
-            numbers.lag.store(0, Ordering::Relaxed);
+            gauges.lag.store(0, Ordering::Relaxed);
         }
     }
 

@@ -8,21 +8,25 @@ use flate2::write::GzEncoder;
 use http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, HeaderMap, HeaderValue};
 use http_body_util::Full;
 
-use super::Answer;
+use super::HttpResponse;
 
 /// The answer with this text, compressed if the request takes gzip.
-pub(super) async fn fill(mut answer: Answer, text: String, asked: &HeaderMap) -> Answer {
-    if !takes_gzip(asked) {
-        *answer.body_mut() = Full::from(text);
-        return answer;
+pub(super) async fn set_body(
+    mut response: HttpResponse,
+    text: String,
+    request_headers: &HeaderMap,
+) -> HttpResponse {
+    if !accepts_gzip(request_headers) {
+        *response.body_mut() = Full::from(text);
+        return response;
     }
     // Beside the IO thread, whose connections would wait for some milliseconds.
     let compressed = tokio::task::spawn_blocking(move || gzip(text.as_bytes()));
     let compressed = compressed.await.expect("nothing in it panics");
-    *answer.body_mut() = Full::from(compressed);
+    *response.body_mut() = Full::from(compressed);
     let gzip = HeaderValue::from_static("gzip");
-    answer.headers_mut().insert(CONTENT_ENCODING, gzip);
-    answer
+    response.headers_mut().insert(CONTENT_ENCODING, gzip);
+    response
 }
 
 fn gzip(text: &[u8]) -> Bytes {
@@ -32,8 +36,8 @@ fn gzip(text: &[u8]) -> Bytes {
 }
 
 /// Whether gzip is in the list, or everything, and not with a weight of zero.
-fn takes_gzip(asked: &HeaderMap) -> bool {
-    let lists = asked.get_all(ACCEPT_ENCODING).iter();
+fn accepts_gzip(request_headers: &HeaderMap) -> bool {
+    let lists = request_headers.get_all(ACCEPT_ENCODING).iter();
     let mut encodings = lists
         .filter_map(|list| list.to_str().ok())
         .flat_map(|list| list.split(','));
@@ -51,8 +55,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn gzip_is_for_who_takes_it() {
-        for (list, takes) in [
+    fn parses_accept_encoding() {
+        for (list, expected) in [
             ("gzip", true),
             ("deflate, gzip;q=0.5", true),
             ("*", true),
@@ -60,15 +64,15 @@ mod tests {
             ("zstd", false),
             ("", false),
         ] {
-            let mut asked = HeaderMap::new();
-            asked.insert(ACCEPT_ENCODING, HeaderValue::from_static(list));
-            assert_eq!(takes_gzip(&asked), takes, "{list}");
+            let mut request_headers = HeaderMap::new();
+            request_headers.insert(ACCEPT_ENCODING, HeaderValue::from_static(list));
+            assert_eq!(accepts_gzip(&request_headers), expected, "{list}");
         }
-        assert!(!takes_gzip(&HeaderMap::new()));
+        assert!(!accepts_gzip(&HeaderMap::new()));
     }
 
     #[test]
-    fn what_is_compressed_comes_out_again() {
+    fn gzip_round_trips() {
         let text = "etcd_server_has_leader 1\n".repeat(1_000);
         let compressed = gzip(text.as_bytes());
         assert!(compressed.len() < text.len() / 10);

@@ -4,7 +4,7 @@ use http::header::{HeaderValue, X_CONTENT_TYPE_OPTIONS};
 use http::{StatusCode, Uri};
 use tracing::{debug, error, warn};
 
-use super::{Answer, Member, error as error_answer, plain, query};
+use super::{HttpResponse, Member, error as error_answer, plain, query};
 use crate::metrics::{Gauges, Metrics};
 
 /// One check of `/livez` or `/readyz`.
@@ -89,7 +89,7 @@ pub(super) async fn check(
     checks: Checks,
     uri: &Uri,
     member: &impl Member,
-) -> Answer {
+) -> HttpResponse {
     let excluded = if checks.is_single {
         Vec::new()
     } else {
@@ -117,7 +117,7 @@ pub(super) async fn check(
     {
         let name = check.name();
         let result = check.run(&gauges, member).await;
-        metrics.health_checked(checks.kind, name, result.is_ok());
+        metrics.record_health_check(checks.kind, name, result.is_ok());
         match result {
             Ok(()) => report.push_str(&format!("[+]{name} ok\n")),
             Err(reason) => {
@@ -143,23 +143,23 @@ pub(super) async fn check(
         "Health check OK"
     );
     let is_verbose = !query::values(uri.query(), "verbose").is_empty();
-    let mut answer = plain(if is_verbose {
+    let mut response = plain(if is_verbose {
         report + "ok\n"
     } else {
         "ok\n".to_owned()
     });
-    answer
+    response
         .headers_mut()
         .insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    answer
+    response
 }
 
 /// Answers `/health`.
-pub(super) async fn health(metrics: &Metrics, uri: &Uri, member: &impl Member) -> Answer {
+pub(super) async fn health(metrics: &Metrics, uri: &Uri, member: &impl Member) -> HttpResponse {
     let serializable = query::values(uri.query(), "serializable")
         .first()
         .is_some_and(|value| value == "true");
-    let result = verdict(&excluded(uri), serializable, member).await;
+    let result = evaluate_health(&excluded(uri), serializable, member).await;
     let (health, reason) = match &result {
         Ok(()) => ("true", ""),
         Err(reason) => ("false", reason.as_str()),
@@ -175,7 +175,7 @@ pub(super) async fn health(metrics: &Metrics, uri: &Uri, member: &impl Member) -
     error_answer(StatusCode::SERVICE_UNAVAILABLE, &body)
 }
 
-async fn verdict(
+async fn evaluate_health(
     excluded: &[String],
     serializable: bool,
     member: &impl Member,
@@ -205,7 +205,7 @@ async fn verdict(
 }
 
 /// Logs a request with another method than GET.
-pub(super) fn log_refused(path: &str) {
+pub(super) fn log_method_not_allowed(path: &str) {
     match path {
         "/health" => warn!("status-code" = 405, "/health error"),
         path => warn!(path, "status-code" = 405, "Health request error"),

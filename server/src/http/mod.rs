@@ -23,20 +23,21 @@ use bytes::Bytes;
 use http::header::{self, HeaderMap, HeaderValue};
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::Full;
-pub(crate) use quorate_daemon::pages::Answer;
+pub(crate) use quorate_daemon::http_endpoints::HttpResponse;
 #[cfg(not(madsim))]
-use quorate_daemon::pages::profiles;
-use quorate_daemon::pages::{error, plain, query};
+use quorate_daemon::http_endpoints::profiles;
+use quorate_daemon::http_endpoints::{error, plain, query};
 use quorate_net::rt::JoinSet;
 use tokio::sync::Semaphore;
 use tonic::body::Body;
 use tracing::warn;
 
-use crate::clients::at_its_cost;
+use crate::accounting::charge_to_current_client;
 use crate::config::{Config, ETCD_VERSION};
 use crate::metrics::{CONTENT_TYPE, Gauges, Metrics};
 
 use self::gateway::{Gateway, Services};
+pub use crate::compat::http::*;
 
 /// What the pages ask of the member that they speak for.
 pub trait Member {
@@ -49,7 +50,7 @@ pub trait Member {
 
 /// Through which listener a request came.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Surface {
+pub enum ListenerKind {
     /// `--listen-client-urls` or `--listen-client-http-urls`.
     Client,
     /// The same by TLS, where any host may be named.
@@ -60,7 +61,7 @@ pub enum Surface {
 
 /// The pages of one member; cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Pages {
+pub struct HttpEndpoints {
     shared: Arc<Shared>,
 }
 
@@ -74,17 +75,17 @@ struct Shared {
     gateway: Option<Gateway>,
     metrics: Arc<Metrics>,
     /// Whose page of them is made.
-    rendering: Arc<Semaphore>,
+    render_permit: Arc<Semaphore>,
     /// How the process was called, for `/debug/vars`.
     arguments: Vec<String>,
     /// Whether `/debug/pprof/` is there.
     #[cfg(not(madsim))]
-    profiles: bool,
+    pprof_enabled: bool,
 }
 
-const ALL: &str = "*";
+const WILDCARD: &str = "*";
 
-impl Pages {
+impl HttpEndpoints {
     /// The pages of the member with this configuration and these numbers.
     pub fn new(config: &Config, metrics: Arc<Metrics>, arguments: Vec<String>) -> Self {
         let (cors, host_whitelist) = (config.cors.clone(), config.host_whitelist.clone());
@@ -94,86 +95,86 @@ impl Pages {
                 host_whitelist,
                 gateway: config.gateway.then(Gateway::new),
                 metrics,
-                rendering: Arc::new(Semaphore::new(1)),
+                render_permit: Arc::new(Semaphore::new(1)),
                 arguments,
                 #[cfg(not(madsim))]
-                profiles: config.profiles,
+                pprof_enabled: config.profiles,
             }),
         }
     }
 
     /// Answers one request; its body is not looked at.
-    pub async fn answer<B>(
+    pub async fn handle<B>(
         &self,
-        surface: Surface,
+        listener: ListenerKind,
         request: &Request<B>,
         member: &impl Member,
-    ) -> Answer {
-        if surface == Surface::Metrics {
-            return self.page(surface, request, member).await;
+    ) -> HttpResponse {
+        if listener == ListenerKind::Metrics {
+            return self.route(listener, request, member).await;
         }
-        if let Some(refused) = self.refuse_host(surface, request) {
-            return refused;
+        if let Some(rejection) = self.check_host(listener, request) {
+            return rejection;
         }
-        let mut answer = match request.method() {
+        let mut response = match request.method() {
             &Method::OPTIONS => Response::new(Full::default()),
-            _ => self.page(surface, request, member).await,
+            _ => self.route(listener, request, member).await,
         };
-        self.add_cors(request.headers(), answer.headers_mut());
-        answer
+        self.add_cors(request.headers(), response.headers_mut());
+        response
     }
 
     /// Answers a request for [`Pages::takes_call`].
-    pub(crate) async fn answer_call(
+    pub(crate) async fn handle_gateway(
         &self,
-        surface: Surface,
+        listener: ListenerKind,
         request: Request<Body>,
         services: &Services,
         body_bytes_max: usize,
     ) -> Response<Body> {
-        if let Some(refused) = self.refuse_host(surface, &request) {
-            return refused.map(Body::new);
+        if let Some(rejection) = self.check_host(listener, &request) {
+            return rejection.map(Body::new);
         }
-        let asked = request.headers().clone();
-        let mut answer = match &self.shared.gateway {
+        let request_headers = request.headers().clone();
+        let mut response = match &self.shared.gateway {
             _ if request.method() == Method::OPTIONS => Response::new(Body::default()),
             #[cfg(not(madsim))]
-            Some(gateway) if gateway::websocket::is_asked(&request) => {
-                return self.begin_talk(gateway, request, services, body_bytes_max);
+            Some(gateway) if gateway::websocket::is_upgrade_request(&request) => {
+                return self.accept_websocket(gateway, request, services, body_bytes_max);
             }
-            Some(gateway) => gateway.answer(services, request, body_bytes_max).await,
+            Some(gateway) => gateway.handle(services, request, body_bytes_max).await,
             None => error(StatusCode::NOT_FOUND, "404 page not found").map(Body::new),
         };
-        self.add_cors(&asked, answer.headers_mut());
-        answer
+        self.add_cors(&request_headers, response.headers_mut());
+        response
     }
 
     /// Websocket handshakes get no headers about origins; other requests do.
     #[cfg(not(madsim))]
-    fn begin_talk(
+    fn accept_websocket(
         &self,
         gateway: &Gateway,
         request: Request<Body>,
         services: &Services,
         body_bytes_max: usize,
     ) -> Response<Body> {
-        let asked = request.headers().clone();
-        let mut answer = gateway::websocket::accept(gateway, services, request, body_bytes_max);
-        if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
-            self.add_cors(&asked, answer.headers_mut());
+        let request_headers = request.headers().clone();
+        let mut response = gateway::websocket::accept(gateway, services, request, body_bytes_max);
+        if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+            self.add_cors(&request_headers, response.headers_mut());
         }
-        answer
+        response
     }
 
     /// Whether a path is one of the JSON gateway.
-    pub(crate) fn takes_call(&self, path: &str) -> bool {
+    pub(crate) fn is_gateway_path(&self, path: &str) -> bool {
         self.shared.gateway.is_some() && Gateway::owns(path)
     }
 
     /// The answer to a request for a host that the whitelist does not have.
-    fn refuse_host<B>(&self, surface: Surface, request: &Request<B>) -> Option<Answer> {
+    fn check_host<B>(&self, listener: ListenerKind, request: &Request<B>) -> Option<HttpResponse> {
         let host = host_name(request);
-        if surface == Surface::SecureClient || allows(&self.shared.host_whitelist, host) {
+        if listener == ListenerKind::SecureClient || allows(&self.shared.host_whitelist, host) {
             return None;
         }
         warn!(
@@ -183,32 +184,32 @@ impl Pages {
         Some(error(StatusCode::MISDIRECTED_REQUEST, &misdirected(host)))
     }
 
-    async fn page<B>(
+    async fn route<B>(
         &self,
-        surface: Surface,
+        listener: ListenerKind,
         request: &Request<B>,
         member: &impl Member,
-    ) -> Answer {
+    ) -> HttpResponse {
         let path = request.uri().path();
-        let on_client = surface != Surface::Metrics;
+        let on_client = listener != ListenerKind::Metrics;
         if path == "/metrics" {
             return self.metrics(request.headers(), member).await;
         }
         #[cfg(not(madsim))]
-        if on_client && self.shared.profiles && profiles::owns(path) {
-            return profiles::answer(request, &self.shared.arguments).await;
+        if on_client && self.shared.pprof_enabled && profiles::handles_path(path) {
+            return profiles::respond(request, &self.shared.arguments).await;
         }
         let checks = health::checks_at(path);
         let is_health = checks.is_some() || path == "/health";
-        let is_there = is_health || (on_client && matches!(path, "/version" | "/debug/vars"));
-        if !is_there {
+        let exists = is_health || (on_client && matches!(path, "/version" | "/debug/vars"));
+        if !exists {
             return error(StatusCode::NOT_FOUND, "404 page not found");
         }
-        if let Some(refused) = refusal(request) {
+        if let Some(rejection) = reject_non_get(request) {
             if is_health {
-                health::log_refused(path);
+                health::log_method_not_allowed(path);
             }
-            return refused;
+            return rejection;
         }
         match (checks, path) {
             (Some(checks), _) => {
@@ -216,17 +217,17 @@ impl Pages {
             }
             (None, "/health") => health::health(&self.shared.metrics, request.uri(), member).await,
             (None, "/version") => version(member),
-            (None, _) => self.variables(),
+            (None, _) => self.debug_vars(),
         }
     }
 
-    async fn metrics(&self, asked: &HeaderMap, member: &impl Member) -> Answer {
-        let mut answer = Response::new(Full::default());
-        answer
+    async fn metrics(&self, request_headers: &HeaderMap, member: &impl Member) -> HttpResponse {
+        let mut response = Response::new(Full::default());
+        response
             .headers_mut()
             .insert(header::CONTENT_TYPE, HeaderValue::from_static(CONTENT_TYPE));
         let text = self.render(member.gauges()).await;
-        compression::fill(answer, text, asked).await
+        compression::set_body(response, text, request_headers).await
     }
 
     /// Beside the IO thread, if this is one: its connections would wait for a millisecond. One page at a time.
@@ -235,14 +236,14 @@ impl Pages {
         if tokio::runtime::Handle::try_current().is_err() {
             return metrics.render(&gauges);
         }
-        let render = at_its_cost(move || metrics.render(&gauges));
-        let place = Arc::clone(&self.shared.rendering).acquire_owned();
+        let render = charge_to_current_client(move || metrics.render(&gauges));
+        let permit = Arc::clone(&self.shared.render_permit).acquire_owned();
         // By a task of its own: a connection that is slow to see that it is first would keep all others waiting.
         let mut rendering = JoinSet::new();
         rendering.spawn(async move {
-            let place = place.await;
+            let permit = permit.await;
             let rendered = tokio::task::spawn_blocking(move || {
-                let _place = place;
+                let _permit = permit;
                 render()
             });
             rendered.await.unwrap_or_default()
@@ -252,23 +253,23 @@ impl Pages {
         rendered.and_then(Result::ok).unwrap_or_default()
     }
 
-    fn variables(&self) -> Answer {
+    fn debug_vars(&self) -> HttpResponse {
         let arguments = serde_json::Value::from(self.shared.arguments.clone());
         let mut lines = vec![format!("\"cmdline\": {arguments}")];
         if let Some(limit) = crate::process::file_descriptor_limit() {
             lines.push(format!("\"file_descriptor_limit\": {limit}"));
         }
-        let mut answer = Response::new(Full::from(format!("{{\n{}\n}}\n", lines.join(",\n"))));
+        let mut response = Response::new(Full::from(format!("{{\n{}\n}}\n", lines.join(",\n"))));
         let kind = HeaderValue::from_static("application/json; charset=utf-8");
-        answer.headers_mut().insert(header::CONTENT_TYPE, kind);
-        answer
+        response.headers_mut().insert(header::CONTENT_TYPE, kind);
+        response
     }
 
-    fn add_cors(&self, asked: &HeaderMap, answered: &mut HeaderMap) {
-        let origin = if allows(&self.shared.cors, ALL) {
-            HeaderValue::from_static(ALL)
+    fn add_cors(&self, request_headers: &HeaderMap, response_headers: &mut HeaderMap) {
+        let origin = if allows(&self.shared.cors, WILDCARD) {
+            HeaderValue::from_static(WILDCARD)
         } else {
-            match asked
+            match request_headers
                 .get(header::ORIGIN)
                 .filter(|origin| allows_value(&self.shared.cors, origin))
             {
@@ -277,44 +278,44 @@ impl Pages {
             }
         };
         let methods = HeaderValue::from_static("POST, GET, OPTIONS, PUT, DELETE");
-        answered.insert(header::ACCESS_CONTROL_ALLOW_METHODS, methods);
-        answered.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
+        response_headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, methods);
+        response_headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
         let headers = HeaderValue::from_static("accept, content-type, authorization");
-        answered.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, headers);
+        response_headers.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, headers);
     }
 }
 
 /// The answer to a JSON call of a client whose certificate names a user: the gateway would not pass the name on.
-pub(crate) fn refuse_name() -> Response<Full<Bytes>> {
+pub(crate) fn reject_common_name() -> Response<Full<Bytes>> {
     error(
         StatusCode::BAD_REQUEST,
         "CommonName of client sending a request against gateway will be ignored and not used as expected",
     )
 }
 
-fn version(member: &impl Member) -> Answer {
+fn version(member: &impl Member) -> HttpResponse {
     // The format of the store follows the cluster version once that is decided.
-    let decided = member.gauges().cluster_version;
-    let cluster = decided.as_deref().unwrap_or("not_decided");
-    let storage = decided.as_deref().unwrap_or("unknown");
+    let cluster_version = member.gauges().cluster_version;
+    let cluster = cluster_version.as_deref().unwrap_or("not_decided");
+    let storage = cluster_version.as_deref().unwrap_or("unknown");
     let body = format!(
         "{{\"etcdserver\":\"{ETCD_VERSION}\",\"etcdcluster\":\"{cluster}\",\"storage\":\"{storage}\"}}"
     );
-    let mut answer = Response::new(Full::from(body));
-    answer.headers_mut().insert(
+    let mut response = Response::new(Full::from(body));
+    response.headers_mut().insert(
         header::CONTENT_TYPE,
         HeaderValue::from_static("application/json"),
     );
-    answer
+    response
 }
 
 /// The host that a request names, without its port.
 fn host_name<B>(request: &Request<B>) -> &str {
-    let named = request
+    let host_header = request
         .headers()
         .get(header::HOST)
         .and_then(|host| host.to_str().ok());
-    let authority = named
+    let authority = host_header
         .or_else(|| request.uri().authority().map(http::uri::Authority::as_str))
         .unwrap_or("");
     if let Some(rest) = authority.strip_prefix('[') {
@@ -333,7 +334,7 @@ fn allows(list: &[String], wanted: &str) -> bool {
     list.is_empty()
         || list
             .iter()
-            .any(|allowed| allowed == ALL || allowed == wanted)
+            .any(|allowed| allowed == WILDCARD || allowed == wanted)
 }
 
 fn allows_value(list: &[String], wanted: &HeaderValue) -> bool {
@@ -341,15 +342,15 @@ fn allows_value(list: &[String], wanted: &HeaderValue) -> bool {
 }
 
 /// All pages but the metrics are read only: what anything else than a GET is answered with.
-fn refusal<B>(request: &Request<B>) -> Option<Answer> {
+fn reject_non_get<B>(request: &Request<B>) -> Option<HttpResponse> {
     if request.method() == Method::GET {
         return None;
     }
-    let mut refused = error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed");
-    refused
+    let mut rejection = error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed");
+    rejection
         .headers_mut()
         .insert(header::ALLOW, HeaderValue::from_static("GET"));
-    Some(refused)
+    Some(rejection)
 }
 
 fn misdirected(host: &str) -> String {

@@ -10,13 +10,13 @@ use crate::config::{FeatureGates, Outcome, parse};
 use crate::metrics::Identity;
 
 /// A member that says what the test wants.
-struct Fake {
+struct FakeMember {
     gauges: Gauges,
     read: Result<(), String>,
     reads: Cell<u32>,
 }
 
-impl Member for Fake {
+impl Member for FakeMember {
     fn gauges(&self) -> Gauges {
         self.gauges.clone()
     }
@@ -28,33 +28,33 @@ impl Member for Fake {
 }
 
 /// A healthy leader.
-fn well() -> Fake {
+fn healthy() -> FakeMember {
     let gauges = Gauges {
         has_leader: true,
         cluster_version: Some("3.7.0".to_owned()),
         ..Gauges::default()
     };
-    Fake {
+    FakeMember {
         gauges,
         read: Ok(()),
         reads: Cell::new(0),
     }
 }
 
-fn without_leader() -> Fake {
-    let mut member = well();
+fn without_leader() -> FakeMember {
+    let mut member = healthy();
     member.gauges.has_leader = false;
     member.read = Err("etcdserver: request timed out".to_owned());
     member
 }
 
-fn with_alarm(alarm: &'static str) -> Fake {
-    let mut member = well();
+fn with_alarm(alarm: &'static str) -> FakeMember {
+    let mut member = healthy();
     member.gauges.alarms.push((MemberId(1), alarm));
     member
 }
 
-fn pages_of(flags: &str) -> Pages {
+fn endpoints_with(flags: &str) -> HttpEndpoints {
     let arguments: Vec<_> = flags.split_whitespace().map(str::to_owned).collect();
     let Outcome::Run(config) = parse(&arguments, &[]) else {
         panic!("{flags}")
@@ -64,7 +64,7 @@ fn pages_of(flags: &str) -> Pages {
         gates: FeatureGates::default(),
         extensive: false,
     };
-    Pages::new(
+    HttpEndpoints::new(
         &config,
         Arc::new(Metrics::new(identity)),
         vec!["quorate".to_owned(), "--name".to_owned()],
@@ -72,17 +72,23 @@ fn pages_of(flags: &str) -> Pages {
 }
 
 /// The answer as curl shows it, without the date: code, headers by name, an empty line, the body.
-fn ask_with(pages: &Pages, surface: Surface, request: Request<()>, member: &Fake) -> String {
-    let answer = futures_util::FutureExt::now_or_never(pages.answer(surface, &request, member))
-        .expect("nothing waits");
-    let mut headers: Vec<_> = answer
+fn send(
+    endpoints: &HttpEndpoints,
+    listener: ListenerKind,
+    request: Request<()>,
+    member: &FakeMember,
+) -> String {
+    let response =
+        futures_util::FutureExt::now_or_never(endpoints.handle(listener, &request, member))
+            .expect("nothing waits");
+    let mut headers: Vec<_> = response
         .headers()
         .iter()
         .map(|(name, value)| format!("{name}: {}\n", value.to_str().unwrap()))
         .collect();
     headers.sort();
-    let code = answer.status().as_u16();
-    let body = futures_util::FutureExt::now_or_never(answer.into_body().collect())
+    let code = response.status().as_u16();
+    let body = futures_util::FutureExt::now_or_never(response.into_body().collect())
         .unwrap()
         .unwrap()
         .to_bytes();
@@ -93,12 +99,12 @@ fn ask_with(pages: &Pages, surface: Surface, request: Request<()>, member: &Fake
     )
 }
 
-fn ask(path: &str, member: &Fake) -> String {
+fn get(path: &str, member: &FakeMember) -> String {
     let request = Request::get(path)
         .header("host", "localhost:2379")
         .body(())
         .unwrap();
-    ask_with(&pages_of(""), Surface::Client, request, member)
+    send(&endpoints_with(""), ListenerKind::Client, request, member)
 }
 
 const CORS: &str = "access-control-allow-headers: accept, content-type, authorization\n\
@@ -108,58 +114,58 @@ const PLAIN: &str = "content-type: text/plain; charset=utf-8\n";
 const NOSNIFF: &str = "x-content-type-options: nosniff\n";
 
 #[test]
-fn health_answers_as_etcd() {
+fn health_matches_etcd() {
     let good = format!("200\n{CORS}{PLAIN}\n{{\"health\":\"true\",\"reason\":\"\"}}");
     let bad = |reason: &str| {
         format!("503\n{CORS}{PLAIN}{NOSNIFF}\n{{\"health\":\"false\",\"reason\":\"{reason}\"}}\n")
     };
-    assert_eq!(ask("/health", &well()), good);
-    assert_eq!(ask("/health?serializable=true", &without_leader()), good);
+    assert_eq!(get("/health", &healthy()), good);
+    assert_eq!(get("/health?serializable=true", &without_leader()), good);
     assert_eq!(
-        ask(
+        get(
             "/health?serializable=true&serializable=false",
             &without_leader()
         ),
         good
     );
-    assert_eq!(ask("/health?exclude=NOSPACE", &with_alarm("NOSPACE")), good);
-    assert_eq!(ask("/health", &without_leader()), bad("RAFT NO LEADER"));
+    assert_eq!(get("/health?exclude=NOSPACE", &with_alarm("NOSPACE")), good);
+    assert_eq!(get("/health", &without_leader()), bad("RAFT NO LEADER"));
     assert_eq!(
-        ask("/health?serializable=1", &without_leader()),
+        get("/health?serializable=1", &without_leader()),
         bad("RAFT NO LEADER")
     );
-    assert_eq!(ask("/health", &with_alarm("NOSPACE")), bad("ALARM NOSPACE"));
+    assert_eq!(get("/health", &with_alarm("NOSPACE")), bad("ALARM NOSPACE"));
     assert_eq!(
-        ask("/health?exclude=NOSPACE", &with_alarm("CORRUPT")),
+        get("/health?exclude=NOSPACE", &with_alarm("CORRUPT")),
         bad("ALARM CORRUPT")
     );
     assert_eq!(
-        ask("/health?serializable=true", &with_alarm("?")),
+        get("/health?serializable=true", &with_alarm("?")),
         bad("ALARM UNKNOWN")
     );
-    let mut slow = well();
+    let mut slow = healthy();
     slow.read = Err("etcdserver: request timed out".to_owned());
     assert_eq!(
-        ask("/health", &slow),
+        get("/health", &slow),
         bad("RANGE ERROR:etcdserver: request timed out")
     );
 }
 
 #[test]
-fn a_serializable_health_check_asks_nobody() {
-    let member = well();
-    ask("/health?serializable=true", &member);
-    ask("/livez", &member);
+fn serializable_health_check_skips_read_index() {
+    let member = healthy();
+    get("/health?serializable=true", &member);
+    get("/livez", &member);
     assert_eq!(member.reads.get(), 0);
-    ask("/health", &member);
+    get("/health", &member);
     assert_eq!(member.reads.get(), 1);
 }
 
 #[test]
-fn livez_and_readyz_answer_as_etcd() {
+fn livez_and_readyz_match_etcd() {
     let good = |body: &str| format!("200\n{CORS}{PLAIN}{NOSNIFF}\n{body}");
     let bad = |body: &str| format!("503\n{CORS}{PLAIN}{NOSNIFF}\n{body}");
-    let member = well();
+    let member = healthy();
     for path in [
         "/livez",
         "/readyz",
@@ -167,71 +173,71 @@ fn livez_and_readyz_answer_as_etcd() {
         "/livez/serializable_read",
         "/readyz?exclude=foo",
     ] {
-        assert_eq!(ask(path, &member), good("ok\n"), "{path}");
+        assert_eq!(get(path, &member), good("ok\n"), "{path}");
     }
     assert_eq!(
-        ask("/livez?verbose", &member),
+        get("/livez?verbose", &member),
         good("[+]serializable_read ok\nok\n")
     );
     assert_eq!(
-        ask("/livez/serializable_read?verbose=0", &member),
+        get("/livez/serializable_read?verbose=0", &member),
         good("[+]serializable_read ok\nok\n")
     );
     assert_eq!(
-        ask("/readyz?verbose", &member),
+        get("/readyz?verbose", &member),
         good(
             "[+]data_corruption ok\n[+]serializable_read ok\n[+]linearizable_read ok\n[+]non_learner ok\nok\n"
         )
     );
     assert_eq!(
-        ask(
+        get(
             "/readyz?exclude=data_corruption&verbose&exclude=foo",
             &member
         ),
         good("[+]serializable_read ok\n[+]linearizable_read ok\n[+]non_learner ok\nok\n")
     );
 
-    let lonely = without_leader();
-    assert_eq!(ask("/livez", &lonely), good("ok\n"));
+    let leaderless = without_leader();
+    assert_eq!(get("/livez", &leaderless), good("ok\n"));
     assert_eq!(
-        ask("/readyz?exclude=linearizable_read", &lonely),
+        get("/readyz?exclude=linearizable_read", &leaderless),
         good("ok\n")
     );
-    assert_eq!(ask("/readyz/serializable_read", &lonely), good("ok\n"));
+    assert_eq!(get("/readyz/serializable_read", &leaderless), good("ok\n"));
     assert_eq!(
-        ask("/readyz", &lonely),
+        get("/readyz", &leaderless),
         bad("[+]data_corruption ok\n[+]serializable_read ok\n\
              [-]linearizable_read failed: etcdserver: request timed out\n[+]non_learner ok\n\n")
     );
     assert_eq!(
-        ask("/readyz/linearizable_read", &lonely),
+        get("/readyz/linearizable_read", &leaderless),
         bad("[-]linearizable_read failed: etcdserver: request timed out\n\n")
     );
     let mut learner = with_alarm("CORRUPT");
     learner.gauges.is_learner = true;
     assert_eq!(
-        ask("/readyz", &learner),
+        get("/readyz", &learner),
         bad(
             "[-]data_corruption failed: alarm activated: CORRUPT\n[+]serializable_read ok\n\
              [+]linearizable_read ok\n[-]non_learner failed: not supported for learner\n\n"
         )
     );
-    assert_eq!(ask("/readyz", &with_alarm("NOSPACE")), good("ok\n"));
+    assert_eq!(get("/readyz", &with_alarm("NOSPACE")), good("ok\n"));
 }
 
 #[test]
-fn version_tells_what_is_decided() {
+fn version_reports_the_cluster_version() {
     let json = "content-type: application/json\n";
     let body = r#"{"etcdserver":"3.7.4","etcdcluster":"3.7.0","storage":"3.7.0"}"#;
     assert_eq!(
-        ask("/version", &well()),
+        get("/version", &healthy()),
         format!("200\n{CORS}{json}\n{body}")
     );
-    let mut young = well();
-    young.gauges.cluster_version = None;
+    let mut undecided = healthy();
+    undecided.gauges.cluster_version = None;
     let body = r#"{"etcdserver":"3.7.4","etcdcluster":"not_decided","storage":"unknown"}"#;
     assert_eq!(
-        ask("/version", &young),
+        get("/version", &undecided),
         format!("200\n{CORS}{json}\n{body}")
     );
 }
@@ -249,21 +255,21 @@ fn unknown_paths_are_not_found() {
         "/livez/non_learner",
         "/v3/kv/range",
     ] {
-        assert_eq!(ask(path, &well()), expected, "{path}");
+        assert_eq!(get(path, &healthy()), expected, "{path}");
     }
 }
 
 #[test]
-fn pages_are_read_only_and_options_always_answer() {
-    let (pages, member) = (pages_of(""), well());
-    let ask = |method: &str, path: &str| {
+fn endpoints_accept_only_get_and_options() {
+    let (endpoints, member) = (endpoints_with(""), healthy());
+    let fetch = |method: &str, path: &str| {
         let request = Request::builder()
             .method(method)
             .uri(path)
             .header("host", "a")
             .body(())
             .unwrap();
-        ask_with(&pages, Surface::Client, request, &member)
+        send(&endpoints, ListenerKind::Client, request, &member)
     };
     for path in [
         "/health",
@@ -275,30 +281,33 @@ fn pages_are_read_only_and_options_always_answer() {
         for method in ["POST", "PUT", "HEAD", "DELETE"] {
             let cors = CORS;
             assert_eq!(
-                ask(method, path),
+                fetch(method, path),
                 format!("405\n{cors}allow: GET\n{PLAIN}{NOSNIFF}\nMethod Not Allowed\n"),
                 "{method} {path}"
             );
         }
     }
     for path in ["/health", "/nosuch", "/metrics"] {
-        assert_eq!(ask("OPTIONS", path), format!("200\n{CORS}\n"));
+        assert_eq!(fetch("OPTIONS", path), format!("200\n{CORS}\n"));
     }
-    assert!(ask("POST", "/metrics").starts_with("200\n"));
+    assert!(fetch("POST", "/metrics").starts_with("200\n"));
 }
 
 #[test]
 fn hosts_outside_the_whitelist_are_misdirected() {
-    let (pages, member) = (pages_of("--host-whitelist=a.example,localhost"), well());
-    let ask = |host: &str| {
+    let (endpoints, member) = (
+        endpoints_with("--host-whitelist=a.example,localhost"),
+        healthy(),
+    );
+    let fetch = |host: &str| {
         let request = Request::get("/version")
             .header("host", host)
             .body(())
             .unwrap();
-        ask_with(&pages, Surface::Client, request, &member)
+        send(&endpoints, ListenerKind::Client, request, &member)
     };
     for host in ["a.example", "a.example:99", "localhost:1"] {
-        assert!(ask(host).starts_with("200\n"), "{host}");
+        assert!(fetch(host).starts_with("200\n"), "{host}");
     }
     for (host, name) in [
         ("127.0.0.1:23790", "127.0.0.1"),
@@ -312,69 +321,69 @@ fn hosts_outside_the_whitelist_are_misdirected() {
              use to the whitelist in settings.\n  - e.g. etcd --host-whitelist \"{name}\"\n\nThis requirement has been \
              added to help prevent \"DNS Rebinding\" attacks (CVE-2018-5702).\n\n"
         );
-        assert_eq!(ask(host), format!("421\n{PLAIN}{NOSNIFF}\n{body}"));
+        assert_eq!(fetch(host), format!("421\n{PLAIN}{NOSNIFF}\n{body}"));
     }
 }
 
 #[test]
 fn origins_are_echoed_only_when_listed() {
-    let (pages, member) = (
-        pages_of("--cors=http://o.example:80,http://p.example:1"),
-        well(),
+    let (endpoints, member) = (
+        endpoints_with("--cors=http://o.example:80,http://p.example:1"),
+        healthy(),
     );
-    let ask = |origin: &str| {
+    let fetch = |origin: &str| {
         let request = Request::get("/version")
             .header("host", "a")
             .header("origin", origin)
             .body(())
             .unwrap();
-        ask_with(&pages, Surface::Client, request, &member)
+        send(&endpoints, ListenerKind::Client, request, &member)
     };
     assert!(
-        ask("http://o.example:80").contains("access-control-allow-origin: http://o.example:80\n")
+        fetch("http://o.example:80").contains("access-control-allow-origin: http://o.example:80\n")
     );
-    assert!(!ask("http://q.example:1").contains("access-control"));
+    assert!(!fetch("http://q.example:1").contains("access-control"));
 }
 
 #[test]
-fn the_metrics_surface_has_metrics_and_health_alone() {
-    let (pages, member) = (pages_of("--host-whitelist=a.example"), well());
-    let ask = |method: &str, path: &str| {
+fn metrics_listener_serves_only_metrics_and_health() {
+    let (endpoints, member) = (endpoints_with("--host-whitelist=a.example"), healthy());
+    let fetch = |method: &str, path: &str| {
         let request = Request::builder()
             .method(method)
             .uri(path)
             .header("host", "b")
             .body(())
             .unwrap();
-        ask_with(&pages, Surface::Metrics, request, &member)
+        send(&endpoints, ListenerKind::Metrics, request, &member)
     };
     let not_found = format!("404\n{PLAIN}{NOSNIFF}\n404 page not found\n");
     for path in ["/", "/version", "/debug/vars"] {
-        assert_eq!(ask("GET", path), not_found, "{path}");
+        assert_eq!(fetch("GET", path), not_found, "{path}");
     }
     assert_eq!(
-        ask("GET", "/health"),
+        fetch("GET", "/health"),
         format!("200\n{PLAIN}\n{{\"health\":\"true\",\"reason\":\"\"}}")
     );
     assert_eq!(
-        ask("OPTIONS", "/health"),
+        fetch("OPTIONS", "/health"),
         format!("405\nallow: GET\n{PLAIN}{NOSNIFF}\nMethod Not Allowed\n")
     );
-    assert!(ask("GET", "/readyz").ends_with("\nok\n"));
-    assert!(ask("GET", "/metrics").starts_with("200\ncontent-type: text/plain; version=0.0.4; charset=utf-8; escaping=underscores\n\n# HELP etcd_cluster_version "));
+    assert!(fetch("GET", "/readyz").ends_with("\nok\n"));
+    assert!(fetch("GET", "/metrics").starts_with("200\ncontent-type: text/plain; version=0.0.4; charset=utf-8; escaping=underscores\n\n# HELP etcd_cluster_version "));
 }
 
 #[test]
-fn health_is_counted() {
-    let pages = pages_of("");
-    let ask = |path: &str, member: &Fake| {
+fn health_checks_update_metrics() {
+    let endpoints = endpoints_with("");
+    let fetch = |path: &str, member: &FakeMember| {
         let request = Request::get(path).header("host", "a").body(()).unwrap();
-        ask_with(&pages, Surface::Client, request, member)
+        send(&endpoints, ListenerKind::Client, request, member)
     };
-    ask("/health", &well());
-    ask("/health", &without_leader());
-    ask("/readyz", &without_leader());
-    let text = ask("/metrics", &well());
+    fetch("/health", &healthy());
+    fetch("/health", &without_leader());
+    fetch("/readyz", &without_leader());
+    let text = fetch("/metrics", &healthy());
     for line in [
         "etcd_server_health_success 1",
         "etcd_server_health_failures 1",
@@ -383,14 +392,14 @@ fn health_is_counted() {
         "etcd_server_healthchecks_total{name=\"non_learner\",status=\"success\",type=\"readyz\"} 1",
         "etcd_cluster_version{cluster_version=\"3.7\"} 1",
     ] {
-        assert!(text.lines().any(|shown| shown == line), "{line}");
+        assert!(text.lines().any(|rendered| rendered == line), "{line}");
     }
 }
 
 #[test]
 fn debug_variables_are_json() {
-    let answer = ask("/debug/vars", &well());
-    let (head, body) = answer.split_once("\n\n").unwrap();
+    let response = get("/debug/vars", &healthy());
+    let (head, body) = response.split_once("\n\n").unwrap();
     assert!(head.contains("content-type: application/json; charset=utf-8"));
     assert!(
         body.starts_with("{\n\"cmdline\": [\"quorate\",\"--name\"],\n\"file_descriptor_limit\": "),
@@ -400,18 +409,18 @@ fn debug_variables_are_json() {
 }
 
 #[test]
-fn profiles_are_at_gos_paths_and_those_of_gos_runtime_say_why_they_are_not_here() {
+fn pprof_uses_go_paths_and_rejects_go_runtime_profiles() {
     for flags in ["--enable-pprof", "--log-level=debug"] {
-        let pages = pages_of(flags);
-        let ask = |path: &str| {
+        let endpoints = endpoints_with(flags);
+        let fetch = |path: &str| {
             let request = Request::get(path).body(()).unwrap();
-            ask_with(&pages, Surface::Client, request, &well())
+            send(&endpoints, ListenerKind::Client, request, &healthy())
         };
-        let index = ask("/debug/pprof/");
+        let index = fetch("/debug/pprof/");
         assert!(index.contains("<a href='profile'>profile</a>"), "{index}");
-        assert!(ask("/debug/pprof").contains("location: /debug/pprof/\n"));
-        assert!(ask("/debug/pprof/cmdline").ends_with("\n\nquorate\0--name"));
-        let unknown = ask("/debug/pprof/nosuch");
+        assert!(fetch("/debug/pprof").contains("location: /debug/pprof/\n"));
+        assert!(fetch("/debug/pprof/cmdline").ends_with("\n\nquorate\0--name"));
+        let unknown = fetch("/debug/pprof/nosuch");
         assert!(
             unknown.starts_with("404") && unknown.ends_with("x-go-pprof: 1\n\nUnknown profile\n"),
             "{unknown}"
@@ -425,41 +434,54 @@ fn profiles_are_at_gos_paths_and_those_of_gos_runtime_say_why_they_are_not_here(
             "threadcreate",
             "trace",
         ] {
-            let answer = ask(&format!("/debug/pprof/{name}"));
+            let response = fetch(&format!("/debug/pprof/{name}"));
             assert!(
-                answer.starts_with("501") && answer.contains("is not available"),
-                "{answer}"
+                response.starts_with("501") && response.contains("is not available"),
+                "{response}"
             );
         }
         let request = Request::get("/debug/pprof/").body(()).unwrap();
-        let answer = ask_with(&pages, Surface::Metrics, request, &well());
-        assert!(answer.starts_with("404"), "{answer}");
+        let response = send(&endpoints, ListenerKind::Metrics, request, &healthy());
+        assert!(response.starts_with("404"), "{response}");
     }
     let request = Request::get("/debug/pprof/").body(()).unwrap();
-    let answer = ask_with(&pages_of(""), Surface::Client, request, &well());
-    assert!(answer.starts_with("404"), "{answer}");
+    let response = send(
+        &endpoints_with(""),
+        ListenerKind::Client,
+        request,
+        &healthy(),
+    );
+    assert!(response.starts_with("404"), "{response}");
 }
 
 #[tokio::test]
-async fn metrics_are_compressed_for_who_asks_for_it() {
-    let pages = pages_of("");
+async fn metrics_are_compressed_on_request() {
+    let endpoints = endpoints_with("");
     let request = Request::builder()
         .uri("/metrics")
         .header("accept-encoding", "gzip")
         .body(())
         .unwrap();
-    let answer = pages.answer(Surface::Metrics, &request, &well()).await;
-    assert_eq!(answer.headers()["content-encoding"], "gzip");
-    let body = answer.into_body().collect().await.unwrap().to_bytes();
+    let response = endpoints
+        .handle(ListenerKind::Metrics, &request, &healthy())
+        .await;
+    assert_eq!(response.headers()["content-encoding"], "gzip");
+    let body = response.into_body().collect().await.unwrap().to_bytes();
     assert!(body.starts_with(&[0x1f, 0x8b]), "gzip begins like this");
 }
 
 #[tokio::test]
-async fn metrics_are_made_beside_the_thread_that_serves_them() {
-    let (pages, member) = (pages_of(""), well());
+async fn metrics_are_rendered_off_the_io_thread() {
+    let (endpoints, member) = (endpoints_with(""), healthy());
     let request = Request::get("/metrics").body(()).unwrap();
-    let mut answer = std::pin::pin!(pages.answer(Surface::Metrics, &request, &member));
-    assert!(futures_util::FutureExt::now_or_never(answer.as_mut()).is_none());
-    let page = answer.await.into_body().collect().await.unwrap().to_bytes();
+    let mut response = std::pin::pin!(endpoints.handle(ListenerKind::Metrics, &request, &member));
+    assert!(futures_util::FutureExt::now_or_never(response.as_mut()).is_none());
+    let page = response
+        .await
+        .into_body()
+        .collect()
+        .await
+        .unwrap()
+        .to_bytes();
     assert!(String::from_utf8_lossy(&page).contains("\netcd_server_has_leader "));
 }

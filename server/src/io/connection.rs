@@ -25,18 +25,18 @@ use tokio::sync::watch;
 use tonic::body::Body;
 use tracing::debug;
 
-use super::{Opening, Traffic, Visitor, http2, pages};
-use crate::clients;
-use crate::event_loop::{Coalesced, turn};
+use super::{ClientIdentity, ConnectionSetup, Traffic, endpoints, http2};
+use crate::accounting;
+use crate::event_loop::{CoalescingStream, scheduler};
 #[cfg(not(madsim))]
-use crate::http::gateway::websocket::Seat;
+use crate::http::gateway::websocket::UpgradeSlot;
 use crate::services::Services;
 
 /// What every HTTP/2 client sends first.
 const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// What is set aside for a client's first words: for the preface with the frames that follow it, or a short request.
-const FIRST_BYTES: usize = 512;
+const SNIFF_BUFFER_BYTES: usize = 512;
 
 /// A client must say something within this time, as in etcd 3.7.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(300);
@@ -49,7 +49,7 @@ pub(super) async fn serve(
     stream: Stream,
     remote: Remote,
     kind: Traffic,
-    opening: Opening,
+    setup: ConnectionSetup,
     services: Arc<Services>,
     closing: watch::Receiver<bool>,
 ) {
@@ -61,13 +61,13 @@ pub(super) async fn serve(
         );
         return;
     }
-    let Opening {
+    let ConnectionSetup {
         read_ahead,
         session,
-        visitor,
+        identity,
         permit,
-    } = opening;
-    let mut io = Coalesced::new(services.event_loop().clone(), stream, session, permit);
+    } = setup;
+    let mut io = CoalescingStream::new(services.event_loop().clone(), stream, session, permit);
     let sniffed = tokio::time::timeout(HEADER_TIMEOUT, sniff(&mut io, &read_ahead)).await;
     let (read_ahead, is_http2) = match sniffed {
         Ok(Ok(sniffed)) => sniffed,
@@ -81,13 +81,13 @@ pub(super) async fn serve(
         }
         Err(_) => return,
     };
-    let io = io.reread(read_ahead, is_http2);
+    let io = io.unread(read_ahead, is_http2);
     // In boxes, so that an idle client costs little.
     let result = if is_http2 {
-        let served = Box::pin(http2::serve(io, kind, visitor, services, closing));
+        let served = Box::pin(http2::serve(io, kind, identity, services, closing));
         served.await.map_err(|error| error.to_string())
     } else {
-        let served = Box::pin(serve_http1(io, kind, visitor, services, closing));
+        let served = Box::pin(serve_http1(io, kind, identity, services, closing));
         served.await.map_err(|error| error.to_string())
     };
     if let Err(error) = result {
@@ -100,7 +100,7 @@ async fn sniff(
     stream: &mut (impl AsyncRead + Unpin),
     read_ahead: &[u8],
 ) -> std::io::Result<(Bytes, bool)> {
-    let mut first = BytesMut::with_capacity(FIRST_BYTES);
+    let mut first = BytesMut::with_capacity(SNIFF_BUFFER_BYTES);
     first.extend_from_slice(read_ahead);
     loop {
         if stream.read_buf(&mut first).await? == 0 {
@@ -117,15 +117,15 @@ async fn sniff(
 }
 
 async fn serve_http1(
-    io: Coalesced,
+    io: CoalescingStream,
     kind: Traffic,
-    visitor: Visitor,
+    identity: ClientIdentity,
     services: Arc<Services>,
     mut closing: watch::Receiver<bool>,
 ) -> Result<(), hyper::Error> {
-    let (visitor, services) = (&visitor, &services);
+    let (identity, services) = (&identity, &services);
     #[cfg(not(madsim))]
-    let seat = Seat::default();
+    let upgrade_slot = UpgradeSlot::default();
     let half_close = HalfClose::default();
     let connection = http1::Builder::new()
         .timer(Timer::new())
@@ -134,17 +134,17 @@ async fn serve_http1(
         .serve_connection(
             TokioIo::new(half_close.wrap(io)),
             service_fn(|request: http::Request<Incoming>| {
-                clients::count_request(request.headers());
+                accounting::count_request(request.headers());
                 let guard = half_close.guard(&request);
                 #[cfg(not(madsim))]
-                let request = with_seat(request, &seat);
+                let request = with_upgrade_slot(request, &upgrade_slot);
                 let request = request.map(Body::new);
                 async move {
                     let _guard = guard;
-                    let answer = pages::answer(kind, visitor, services, request).await;
+                    let response = endpoints::serve(kind, identity, services, request).await;
                     // Not before: its body may never come.
-                    turn::count_call(services.event_loop());
-                    Ok::<_, Infallible>(answer)
+                    scheduler::count_call(services.event_loop());
+                    Ok::<_, Infallible>(response)
                 }
             }),
         );
@@ -163,16 +163,19 @@ async fn serve_http1(
         return connection.await;
     };
     #[cfg(not(madsim))]
-    if let Some(talk) = seat.take() {
+    if let Some(websocket) = upgrade_slot.take() {
         let closing = pin!(closing.wait_for(|closing| *closing));
-        select(pin!(talk.hold()), closing).await;
+        select(pin!(websocket.run()), closing).await;
     }
     result
 }
 
 /// A request on a connection that may become a websocket.
 #[cfg(not(madsim))]
-fn with_seat(mut request: http::Request<Incoming>, seat: &Seat) -> http::Request<Incoming> {
-    request.extensions_mut().insert(seat.clone());
+fn with_upgrade_slot(
+    mut request: http::Request<Incoming>,
+    upgrade_slot: &UpgradeSlot,
+) -> http::Request<Incoming> {
+    request.extensions_mut().insert(upgrade_slot.clone());
     request
 }

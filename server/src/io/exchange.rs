@@ -22,15 +22,15 @@ use crate::services::unary::Reply;
 
 /// The body of a request. The client may send as much again as was read.
 #[derive(Debug)]
-pub(super) struct Received(RecvStream);
+pub(super) struct RequestBody(RecvStream);
 
-impl Received {
+impl RequestBody {
     pub(super) fn new(stream: RecvStream) -> Self {
         Self(stream)
     }
 }
 
-impl http_body::Body for Received {
+impl http_body::Body for RequestBody {
     type Data = Bytes;
     type Error = Status;
 
@@ -58,14 +58,14 @@ impl http_body::Body for Received {
 pub(super) async fn run<F: Future<Output = Reply>>(
     mut respond: SendResponse<Bytes>,
     mut deadline: Deadline,
-    answer: impl FnOnce() -> F,
+    handler: impl FnOnce() -> F,
 ) {
-    let exceeded = || Some(Reply::Whole(deadline::exceeded().into_http()));
+    let exceeded = || Some(Reply::Http(deadline::exceeded().into_http()));
     let reply = if deadline.has_passed() {
         exceeded()
     } else {
-        let mut answering = pin!(answer());
-        poll_fn(|context| match answering.as_mut().poll(context) {
+        let mut handling = pin!(handler());
+        poll_fn(|context| match handling.as_mut().poll(context) {
             Poll::Ready(reply) => Poll::Ready(Some(reply)),
             Poll::Pending if respond.poll_reset(context).is_ready() => Poll::Ready(None),
             Poll::Pending => deadline.poll_passed(context).map(|()| exceeded()),
@@ -77,7 +77,7 @@ pub(super) async fn run<F: Future<Output = Reply>>(
         None => return,
         Some(Reply::Message(framed)) => send_message(&mut respond, framed),
         // In a box, so that the stream of a get has no room for it.
-        Some(Reply::Whole(response)) => Box::pin(send_whole(respond, response, deadline)).await,
+        Some(Reply::Http(response)) => Box::pin(send_body(respond, response, deadline)).await,
     };
 }
 
@@ -93,7 +93,7 @@ fn send_message(respond: &mut SendResponse<Bytes>, framed: Bytes) -> Result<(), 
 }
 
 /// Reads the body no faster than the client takes it.
-async fn send_whole(
+async fn send_body(
     mut respond: SendResponse<Bytes>,
     response: Response<Body>,
     mut deadline: Deadline,
@@ -125,7 +125,7 @@ async fn send_whole(
         };
         has_ended = body.is_end_stream();
         if !data.is_empty() {
-            wait_for_room(&mut stream, &mut deadline).await?;
+            wait_for_capacity(&mut stream, &mut deadline).await?;
         }
         stream.send_data(data, has_ended)?;
     }
@@ -149,13 +149,13 @@ async fn next_frame(
 }
 
 /// Until the client takes a byte. More is not asked for: other streams could not have it meanwhile.
-async fn wait_for_room(
+async fn wait_for_capacity(
     stream: &mut SendStream<Bytes>,
     deadline: &mut Deadline,
 ) -> Result<(), h2::Error> {
     stream.reserve_capacity(1);
     while stream.capacity() == 0 {
-        let room = poll_fn(|context| {
+        let capacity = poll_fn(|context| {
             if deadline.poll_passed(context).is_ready() {
                 // Trailers would queue behind the data that the client does not read.
                 stream.send_reset(Reason::CANCEL);
@@ -164,7 +164,7 @@ async fn wait_for_room(
             stream.poll_capacity(context)
         })
         .await;
-        room.ok_or(Reason::STREAM_CLOSED)??;
+        capacity.ok_or(Reason::STREAM_CLOSED)??;
     }
     Ok(())
 }

@@ -20,13 +20,14 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
 use tokio::sync::{Semaphore, mpsc};
 use tracing::{debug, warn};
 
-use super::{Entry, Opening, Traffic, Visitor, enter};
-use crate::event_loop::Session;
+use super::{ClientIdentity, ConnectionSetup, IoThreadSender, Traffic, dispatch};
+pub use crate::compat::io_handshakes::*;
+use crate::event_loop::TlsSession;
 use crate::host::Runtime;
-use crate::rank::Rank;
+use crate::priority::ThreadPriority;
 
 /// Connections on their way to the thread.
-const WAITING_MAX: usize = 256;
+const QUEUE_MAX: usize = 256;
 
 /// Handshakes at the same time.
 const HANDSHAKES_MAX: usize = 1024;
@@ -39,7 +40,7 @@ const HANDSHAKE_RECORD: u8 = 22;
 
 /// How the connections of a listener begin.
 #[derive(Clone, Debug)]
-pub struct Gate {
+pub struct ListenerTls {
     /// Certificates and rules.
     pub tls: ServerTls,
     /// Whether plain text is served, too.
@@ -50,28 +51,34 @@ pub struct Gate {
 
 /// Where connections that begin with TLS enter.
 #[derive(Clone, Debug)]
-pub struct Handshakes(mpsc::Sender<Pending>);
+pub struct Handshakes(mpsc::Sender<PendingConnection>);
 
 #[derive(Debug)]
-struct Pending {
+struct PendingConnection {
     stream: Detached,
     remote: Remote,
     kind: Traffic,
-    gate: Gate,
+    tls_config: ListenerTls,
     permit: Option<ConnectionPermit>,
 }
 
 impl Handshakes {
     /// Starts the thread; it ends when the last handle is dropped.
-    pub fn start(entries: Vec<Entry>) -> io::Result<Self> {
-        let (sender, pending) = mpsc::channel(WAITING_MAX);
-        Runtime::new()?.start("tls", Rank::Usual, move || run(pending, entries))?;
+    pub fn start(threads: Vec<IoThreadSender>) -> io::Result<Self> {
+        let (sender, pending) = mpsc::channel(QUEUE_MAX);
+        Runtime::new()?.start("tls", ThreadPriority::Usual, move || run(pending, threads))?;
         Ok(Self(sender))
     }
 
     /// Hands a connection over; waits while too many wait already.
-    pub async fn begin(&self, stream: Detached, remote: Remote, kind: Traffic, gate: Gate) {
-        self.begin_with_permit(stream, remote, kind, gate, None)
+    pub async fn begin(
+        &self,
+        stream: Detached,
+        remote: Remote,
+        kind: Traffic,
+        tls_config: ListenerTls,
+    ) {
+        self.begin_with_permit(stream, remote, kind, tls_config, None)
             .await;
     }
 
@@ -81,14 +88,14 @@ impl Handshakes {
         stream: Detached,
         remote: Remote,
         kind: Traffic,
-        gate: Gate,
+        tls_config: ListenerTls,
         permit: Option<ConnectionPermit>,
     ) {
-        let pending = Pending {
+        let pending = PendingConnection {
             stream,
             remote,
             kind,
-            gate,
+            tls_config,
             permit,
         };
         // A thread that has ended drops the connection: the server is going down.
@@ -96,14 +103,14 @@ impl Handshakes {
     }
 }
 
-async fn run(mut pending: mpsc::Receiver<Pending>, entries: Vec<Entry>) {
-    let entries: Arc<[Entry]> = entries.into();
+async fn run(mut pending: mpsc::Receiver<PendingConnection>, threads: Vec<IoThreadSender>) {
+    let threads: Arc<[IoThreadSender]> = threads.into();
     let permits = Arc::new(Semaphore::new(HANDSHAKES_MAX));
     while let Some(pending) = pending.recv().await {
-        let (entries, permits) = (Arc::clone(&entries), Arc::clone(&permits));
+        let (threads, permits) = (Arc::clone(&threads), Arc::clone(&permits));
         tokio::spawn(async move {
             let remote = pending.remote;
-            if let Err(error) = open(pending, &entries, &permits).await {
+            if let Err(error) = establish(pending, &threads, &permits).await {
                 log_rejected(remote, &error);
             }
         });
@@ -111,64 +118,71 @@ async fn run(mut pending: mpsc::Receiver<Pending>, entries: Vec<Entry>) {
 }
 
 /// Finds out how the client begins and gives the connection to an IO thread.
-async fn open(pending: Pending, entries: &[Entry], permits: &Semaphore) -> io::Result<()> {
-    let Pending {
+async fn establish(
+    pending: PendingConnection,
+    threads: &[IoThreadSender],
+    permits: &Semaphore,
+) -> io::Result<()> {
+    let PendingConnection {
         stream,
         remote,
         kind,
-        gate,
+        tls_config,
         permit,
     } = pending;
     let mut stream = rt::attach(stream)?;
     stream.set_nodelay(true)?;
     let mut first = Bytes::new();
-    if gate.is_mixed {
+    if tls_config.is_mixed {
         let waited = tokio::time::timeout(FIRST_BYTE_TIMEOUT, stream.read_u8()).await;
         let byte = waited.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
         first = Bytes::copy_from_slice(&[byte]);
         if byte != HANDSHAKE_RECORD {
-            let opening = Opening {
+            let setup = ConnectionSetup {
                 read_ahead: first,
                 permit,
-                ..Opening::default()
+                ..ConnectionSetup::default()
             };
-            enter(entries, rt::detach(stream)?, remote, kind, opening).await;
+            dispatch(threads, rt::detach(stream)?, remote, kind, setup).await;
             return Ok(());
         }
     }
     let handshake = permits.acquire().await;
-    let begun = Begun { first, stream };
+    let prefixed = PrefixedStream { first, stream };
     let address = remote.address().map(|address| address.ip());
-    let accepted = gate.tls.accept(begun, address).await?;
+    let accepted = tls_config.tls.accept(prefixed, address).await?;
     drop(handshake);
-    let (Begun { stream, .. }, connection) = accepted.stream.into_inner();
-    let opening = Opening {
+    let (PrefixedStream { stream, .. }, connection) = accepted.stream.into_inner();
+    let setup = ConnectionSetup {
         read_ahead: Bytes::new(),
-        session: Some(Session::new(connection)),
-        visitor: Visitor {
+        session: Some(TlsSession::new(connection)),
+        identity: ClientIdentity {
             is_secure: true,
-            user: user(accepted.certificate.as_ref(), &gate),
+            user: certificate_user(accepted.certificate.as_ref(), &tls_config),
         },
         permit,
     };
-    enter(entries, rt::detach(stream)?, remote, kind, opening).await;
+    dispatch(threads, rt::detach(stream)?, remote, kind, setup).await;
     Ok(())
 }
 
 /// The user that a certificate names, where it names one.
-fn user(certificate: Option<&PeerCertificate>, gate: &Gate) -> Option<Arc<str>> {
+fn certificate_user(
+    certificate: Option<&PeerCertificate>,
+    tls_config: &ListenerTls,
+) -> Option<Arc<str>> {
     let name = certificate.map(|certificate| certificate.common_name.as_str());
-    name.filter(|name| gate.names_users && !name.is_empty())
+    name.filter(|name| tls_config.names_users && !name.is_empty())
         .map(Arc::from)
 }
 
 /// As etcd logs it; clients that merely go away are of no interest.
 fn log_rejected(remote: Remote, error: &io::Error) {
-    let gone = matches!(
+    let is_disconnect = matches!(
         error.kind(),
         io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe
     );
-    if gone {
+    if is_disconnect {
         debug!("remote-addr" = %remote, error = %error, "rejected connection on client endpoint");
     } else {
         warn!("remote-addr" = %remote, error = %error, "rejected connection on client endpoint");
@@ -176,12 +190,12 @@ fn log_rejected(remote: Remote, error: &io::Error) {
 }
 
 /// A connection of which the first byte is read already, or nothing.
-struct Begun {
+struct PrefixedStream {
     first: Bytes,
     stream: Stream,
 }
 
-impl AsyncRead for Begun {
+impl AsyncRead for PrefixedStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -197,7 +211,7 @@ impl AsyncRead for Begun {
     }
 }
 
-impl AsyncWrite for Begun {
+impl AsyncWrite for PrefixedStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

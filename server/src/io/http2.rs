@@ -16,17 +16,17 @@ use h2::{Ping, PingPong, Reason, RecvStream};
 use http::Request;
 use http::header::{CONTENT_TYPE, DATE};
 use quorate_net::grpc::deadline::Deadline;
-use quorate_net::http2::{self, HeaderRoom};
+use quorate_net::http2::{self, HeaderBudget};
 use tokio::sync::watch;
 use tokio::time::{sleep_until, timeout};
 use tonic::body::Body;
 
-use super::exchange::{self, Received};
+use super::exchange::{self, RequestBody};
 use super::streams::Streams;
-use super::{Traffic, Visitor, pages};
-use crate::clients;
-use crate::event_loop::turn::{self, Part};
-use crate::event_loop::{Coalesced, Heard};
+use super::{ClientIdentity, Traffic, endpoints};
+use crate::accounting;
+use crate::event_loop::scheduler::{self, Preemptible};
+use crate::event_loop::{CoalescingStream, LastRead};
 use crate::rpc::Rpc;
 use crate::services::unary::{self, Reply};
 use crate::services::{CertificateName, Services};
@@ -37,31 +37,31 @@ const FOREVER: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// Serves a client whose preface was seen, until it leaves, or `closing` has become true and its calls have ended.
 pub(super) async fn serve(
-    mut io: Coalesced,
+    mut io: CoalescingStream,
     kind: Traffic,
-    visitor: Visitor,
+    identity: ClientIdentity,
     services: Arc<Services>,
     mut closing: watch::Receiver<bool>,
 ) -> Result<(), h2::Error> {
     let event_loop = services.event_loop().clone();
     let limits = &event_loop.state().limits;
-    let mut streams = Streams::new(event_loop.clone(), io.end_slowly());
-    let heard = io.heard();
+    let mut streams = Streams::new(event_loop.clone(), io.enable_teardown());
+    let last_read = io.last_read();
     let mut connection = settings(limits).handshake(io).await?;
     let pings = connection.ping_pong().expect("it is asked for once");
-    let mut silent = pin!(until_silent(pings, heard, limits).fuse());
+    let mut keepalive_failed = pin!(keepalive(pings, last_read, limits).fuse());
     let mut closing = pin!(closing.wait_for(|closing| *closing).map(drop).fuse());
     let router = Router {
         kind,
-        visitor,
+        identity,
         services,
-        room: HeaderRoom::default(),
+        header_budget: HeaderBudget::default(),
     };
-    let ended = poll_fn(|context| {
+    let result = poll_fn(|context| {
         if closing.as_mut().poll(context).is_ready() {
             connection.graceful_shutdown();
         }
-        if silent.as_mut().poll(context).is_ready() {
+        if keepalive_failed.as_mut().poll(context).is_ready() {
             connection.abrupt_shutdown(Reason::NO_ERROR);
         }
         streams.poll(context, |context: &mut Context<'_>| {
@@ -75,8 +75,8 @@ pub(super) async fn serve(
         })
     })
     .await;
-    streams.leave().await;
-    ended
+    streams.drop_incrementally().await;
+    result
 }
 
 fn settings(limits: &Limits) -> Builder {
@@ -84,7 +84,7 @@ fn settings(limits: &Limits) -> Builder {
     builder
         .max_concurrent_streams(limits.streams_max())
         .max_pending_accept_reset_streams(http2::CANCELLED_CALLS_MAX)
-        .max_local_error_reset_streams(Some(http2::WRONG_FRAMES_MAX))
+        .max_local_error_reset_streams(Some(http2::STREAM_ERRORS_MAX))
         .max_header_list_size(http2::HEADER_BYTES_MAX)
         .initial_window_size(http2::STREAM_WINDOW_BYTES)
         .initial_connection_window_size(http2::CONNECTION_WINDOW_BYTES);
@@ -92,18 +92,18 @@ fn settings(limits: &Limits) -> Builder {
 }
 
 /// Asks a client that has said nothing for a while whether it is there; ends if it does not answer.
-async fn until_silent(mut pings: PingPong, heard: Heard, limits: &Limits) {
+async fn keepalive(mut pings: PingPong, last_read: LastRead, limits: &Limits) {
     let Some(interval) = limits.keepalive_interval else {
         return pending().await;
     };
-    let patience = limits.keepalive_timeout.unwrap_or(FOREVER);
+    let ping_timeout = limits.keepalive_timeout.unwrap_or(FOREVER);
     loop {
-        let last = heard.last();
+        let last = last_read.get();
         sleep_until(last + interval.min(FOREVER)).await;
-        if heard.last() > last {
+        if last_read.get() > last {
             continue;
         }
-        match timeout(patience, pings.ping(Ping::opaque())).await {
+        match timeout(ping_timeout, pings.ping(Ping::opaque())).await {
             Ok(Ok(_)) => {}
             // The connection ends by itself.
             Ok(Err(_)) => return pending().await,
@@ -115,48 +115,48 @@ async fn until_silent(mut pings: PingPong, heard: Heard, limits: &Limits) {
 /// What the requests of one connection have in common.
 struct Router {
     kind: Traffic,
-    visitor: Visitor,
+    identity: ClientIdentity,
     services: Arc<Services>,
-    room: HeaderRoom,
+    header_budget: HeaderBudget,
 }
 
 impl Router {
     /// gRPC goes to the services, anything else to the pages.
-    fn route(&self, request: Request<RecvStream>, respond: SendResponse<Bytes>) -> Part {
+    fn route(&self, request: Request<RecvStream>, respond: SendResponse<Bytes>) -> Preemptible {
         // In a box, since it is passed on a few times.
-        let mut request = Box::new(request.map(Received::new));
-        clients::count_request(request.headers());
-        turn::count_call(self.services.event_loop());
+        let mut request = Box::new(request.map(RequestBody::new));
+        accounting::count_request(request.headers());
+        scheduler::count_call(self.services.event_loop());
         let content = request.headers().get(CONTENT_TYPE);
         let is_grpc = content.is_some_and(|it| it.as_bytes().starts_with(b"application/grpc"));
-        if !self.room.admit(&mut request) {
-            let refused = move || async move { Reply::Whole(http2::refuse_headers(is_grpc)) };
-            return self.run(respond, Deadline::default(), refused);
+        if !self.header_budget.admit(&mut request) {
+            let reject = move || async move { Reply::Http(http2::refuse_headers(is_grpc)) };
+            return self.run(respond, Deadline::default(), reject);
         }
         let services = Arc::clone(&self.services);
         if !is_grpc || !matches!(self.kind, Traffic::GrpcAndHttp | Traffic::Grpc) {
-            let (kind, visitor) = (self.kind, self.visitor.clone());
-            let page = move || page(kind, visitor, services, request);
-            return self.run(respond, Deadline::default(), page);
+            let (kind, identity) = (self.kind, self.identity.clone());
+            let handler = move || serve_http(kind, identity, services, request);
+            return self.run(respond, Deadline::default(), handler);
         }
         let deadline = match Deadline::of_call(request.headers()) {
             Ok(deadline) => deadline,
             Err(malformed) => {
-                let refused = move || async move { Reply::Whole(malformed.into_response()) };
-                return self.run(respond, Deadline::default(), refused);
+                let reject = move || async move { Reply::Http(malformed.into_response()) };
+                return self.run(respond, Deadline::default(), reject);
             }
         };
-        if let Some(user) = &self.visitor.user {
+        if let Some(user) = &self.identity.user {
             let name = CertificateName(Arc::clone(user));
             request.extensions_mut().insert(name);
         }
-        match Rpc::at(request.uri().path()) {
+        match Rpc::from_path(request.uri().path()) {
             Some(Rpc::Range) => self.run(respond, deadline, || unary::range(services, request)),
             Some(Rpc::Put) => self.run(respond, deadline, || unary::put(services, request)),
             Some(Rpc::Txn) => self.run(respond, deadline, || unary::txn(services, request)),
             _ => self.run(respond, deadline, move || {
-                let answering = services.call(request.map(Body::new));
-                answering.map(|Ok(response)| Reply::Whole(response))
+                let handling = services.call(request.map(Body::new));
+                handling.map(|Ok(response)| Reply::Http(response))
             }),
         }
     }
@@ -165,23 +165,23 @@ impl Router {
         &self,
         respond: SendResponse<Bytes>,
         deadline: Deadline,
-        answer: impl FnOnce() -> F + Send + 'static,
-    ) -> Part {
+        handler: impl FnOnce() -> F + Send + 'static,
+    ) -> Preemptible {
         let event_loop = self.services.event_loop().clone();
-        turn::in_turn(event_loop, exchange::run(respond, deadline, answer))
+        scheduler::preemptible(event_loop, exchange::run(respond, deadline, handler))
     }
 }
 
 /// Pages have a date, as hyper gives them one over HTTP/1.
-async fn page(
+async fn serve_http(
     kind: Traffic,
-    visitor: Visitor,
+    identity: ClientIdentity,
     services: Arc<Services>,
-    request: Box<Request<Received>>,
+    request: Box<Request<RequestBody>>,
 ) -> Reply {
-    let mut page = pages::answer(kind, &visitor, &services, request.map(Body::new)).await;
+    let mut response = endpoints::serve(kind, &identity, &services, request.map(Body::new)).await;
     let now = httpdate::fmt_http_date(SystemTime::now());
     let now = now.try_into().expect("a date is ASCII");
-    page.headers_mut().insert(DATE, now);
-    Reply::Whole(page)
+    response.headers_mut().insert(DATE, now);
+    Reply::Http(response)
 }

@@ -31,7 +31,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_port_in_use_is_refused_and_free_again_at_once() {
+    fn port_is_exclusive_and_reusable_right_after_close() {
         let first = bind("127.0.0.1:0", false).expect("some port is free");
         let address = first.local_address().expect("it is bound");
         let error = bind(&address, false).expect_err("the port is taken");
@@ -43,7 +43,7 @@ mod tests {
     }
 
     #[test]
-    fn silent_connections_are_probed() {
+    fn accepted_connections_have_tcp_keepalive() {
         let bound = bind("127.0.0.1:0", false).expect("some port is free");
         let address = bound.local_address().expect("it is bound");
         let Bound::Tcp(listener) = bound else {
@@ -59,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_is_shared_by_those_who_ask_for_it() {
+    fn port_is_shared_only_with_reuse_port() {
         let first = bind("127.0.0.1:0", true).expect("some port is free");
         let address = first.local_address().expect("it is bound");
         bind(&address, true).expect("both share it");
@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn a_unix_socket_replaces_a_dead_one_and_goes_with_its_listener() {
+    fn unix_socket_replaces_a_stale_file_and_is_removed_on_drop() {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path().join("s.sock");
         drop(std::os::unix::net::UnixListener::bind(&path).expect("nobody has it"));

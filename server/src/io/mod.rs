@@ -5,13 +5,14 @@
 //! of the event loop.
 
 mod connection;
+mod endpoints;
 mod exchange;
 #[cfg(not(madsim))]
 pub mod handshakes;
 mod http2;
 pub mod listener;
-mod pages;
 mod streams;
+pub use crate::compat::io::*;
 #[cfg(test)]
 mod tests;
 
@@ -24,12 +25,12 @@ use quorate_net::rt::{self, ConnectionPermit, Detached, JoinSet, Remote};
 use tokio::sync::{mpsc, watch};
 use tracing::warn;
 
-use crate::clients;
+use crate::accounting;
 pub use crate::event_loop::LoopParts;
-use crate::event_loop::{EventLoop, Session, turn};
+use crate::event_loop::{EventLoop, TlsSession, scheduler};
 use crate::host::{Runtime, Thread};
 pub use crate::mailbox;
-use crate::rank::Rank;
+use crate::priority::ThreadPriority;
 use crate::services::Services;
 
 /// The names that these had before.
@@ -37,35 +38,35 @@ pub use self::IoThread as IoCore;
 pub use LoopParts as CoreParts;
 
 /// How long connections may take to end once the server closes.
-const CLOSE_PATIENCE: Duration = Duration::from_millis(500);
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Connections that wait to enter a thread; more wait in the operating system's queue, which costs the least.
-const ENTERING_MAX: usize = 64;
+const ACCEPT_QUEUE_MAX: usize = 64;
 
 /// One accepted connection on its way to its thread.
 #[derive(Debug)]
-struct Accepted {
+struct AcceptedConnection {
     stream: Detached,
     remote: Remote,
     kind: Traffic,
-    opening: Opening,
+    setup: ConnectionSetup,
 }
 
 /// What is known of a connection before its thread has it; by default nothing, in plain text.
 #[derive(Debug, Default)]
-struct Opening {
+struct ConnectionSetup {
     /// Bytes that were read to see what it is.
     read_ahead: Bytes,
     /// Its keys, after a handshake.
-    session: Option<Session>,
-    visitor: Visitor,
+    session: Option<TlsSession>,
+    identity: ClientIdentity,
     /// Counts the connection against its listener's limit.
     permit: Option<ConnectionPermit>,
 }
 
 /// The other end's identity, by its handshake.
 #[derive(Clone, Debug, Default)]
-struct Visitor {
+struct ClientIdentity {
     /// Whether there was one.
     is_secure: bool,
     /// The user that the client's certificate names.
@@ -87,8 +88,8 @@ pub enum Traffic {
 
 /// Where connections enter an IO thread.
 #[derive(Clone, Debug)]
-pub struct Entry {
-    connections: mpsc::Sender<Accepted>,
+pub struct IoThreadSender {
+    connections: mpsc::Sender<AcceptedConnection>,
     /// Connections that the thread carries now.
     live: Arc<AtomicUsize>,
 }
@@ -96,7 +97,7 @@ pub struct Entry {
 /// The handle of one running IO thread.
 #[derive(Debug)]
 pub struct IoThread {
-    entry: Entry,
+    entry: IoThreadSender,
     closing: watch::Sender<bool>,
     thread: Thread,
 }
@@ -104,22 +105,22 @@ pub struct IoThread {
 impl IoThread {
     /// Starts a thread.
     pub fn start(number: usize, parts: LoopParts) -> std::io::Result<Self> {
-        let (connections, accepted) = mpsc::channel(ENTERING_MAX);
-        let (closing, closing_seen) = watch::channel(false);
+        let (connections, accepted) = mpsc::channel(ACCEPT_QUEUE_MAX);
+        let (closing, closing_receiver) = watch::channel(false);
         let live = Arc::new(AtomicUsize::new(0));
-        let thread = Runtime::new()?.start(&format!("io-{number}"), Rank::Usual, {
+        let thread = Runtime::new()?.start(&format!("io-{number}"), ThreadPriority::Usual, {
             let live = Arc::clone(&live);
-            move || run(parts, accepted, live, closing_seen)
+            move || run(parts, accepted, live, closing_receiver)
         })?;
         Ok(Self {
-            entry: Entry { connections, live },
+            entry: IoThreadSender { connections, live },
             closing,
             thread,
         })
     }
 
     /// Where its connections enter.
-    pub fn entry(&self) -> Entry {
+    pub fn entry(&self) -> IoThreadSender {
         self.entry.clone()
     }
 
@@ -131,66 +132,66 @@ impl IoThread {
 }
 
 /// Gives a connection to the thread with the fewest; waits while too many wait there already.
-pub async fn assign(entries: &[Entry], stream: Detached, remote: Remote, kind: Traffic) {
-    enter(entries, stream, remote, kind, Opening::default()).await;
+pub async fn assign(threads: &[IoThreadSender], stream: Detached, remote: Remote, kind: Traffic) {
+    dispatch(threads, stream, remote, kind, ConnectionSetup::default()).await;
 }
 
 /// Like [`assign`], and keeps `permit` until the socket is closed.
 pub(crate) async fn assign_with_permit(
-    entries: &[Entry],
+    threads: &[IoThreadSender],
     stream: Detached,
     remote: Remote,
     kind: Traffic,
     permit: ConnectionPermit,
 ) {
-    let opening = Opening {
+    let setup = ConnectionSetup {
         permit: Some(permit),
-        ..Opening::default()
+        ..ConnectionSetup::default()
     };
-    enter(entries, stream, remote, kind, opening).await;
+    dispatch(threads, stream, remote, kind, setup).await;
 }
 
 /// Gives a connection that has begun to the thread with the fewest.
-async fn enter(
-    entries: &[Entry],
+async fn dispatch(
+    threads: &[IoThreadSender],
     stream: Detached,
     remote: Remote,
     kind: Traffic,
-    opening: Opening,
+    setup: ConnectionSetup,
 ) {
-    let entry = entries
+    let thread = threads
         .iter()
-        .min_by_key(|entry| entry.live.load(Ordering::Relaxed))
+        .min_by_key(|thread| thread.live.load(Ordering::Relaxed))
         .expect("there is a thread");
-    entry.live.fetch_add(1, Ordering::Relaxed);
+    thread.live.fetch_add(1, Ordering::Relaxed);
     // A thread that has ended drops the connection: the server is going down.
-    let accepted = Accepted {
+    let accepted = AcceptedConnection {
         stream,
         remote,
         kind,
-        opening,
+        setup,
     };
-    let _ = entry.connections.send(accepted).await;
+    let _ = thread.connections.send(accepted).await;
 }
 
 async fn run(
     parts: LoopParts,
-    accepted: mpsc::Receiver<Accepted>,
+    accepted: mpsc::Receiver<AcceptedConnection>,
     live: Arc<AtomicUsize>,
     closing: watch::Receiver<bool>,
 ) {
     let event_loop = EventLoop::new(parts);
     let tick = tokio::spawn(event_loop.clone().tick_forever());
-    let count = tokio::spawn(event_loop.clone().count_forever());
-    carry(event_loop, accepted, &live, closing).await;
+    let count = tokio::spawn(event_loop.clone().refresh_metrics_forever());
+    serve_connections(event_loop, accepted, &live, closing).await;
     count.abort();
     tick.abort();
 }
 
 /// Starts a task for each connection until there are no more, then waits a little for the last to end.
-async fn carry(
+async fn serve_connections(
     event_loop: EventLoop,
-    mut accepted: mpsc::Receiver<Accepted>,
+    mut accepted: mpsc::Receiver<AcceptedConnection>,
     live: &Arc<AtomicUsize>,
     closing: watch::Receiver<bool>,
 ) {
@@ -198,11 +199,11 @@ async fn carry(
     let mut tasks = JoinSet::new();
     let mut closed = closing.clone();
     loop {
-        let Accepted {
+        let AcceptedConnection {
             stream,
             remote,
             kind,
-            opening,
+            setup,
         } = tokio::select! {
             accepted = accepted.recv() => match accepted {
                 Some(accepted) => accepted,
@@ -225,16 +226,16 @@ async fn carry(
         tasks.spawn(async move {
             let _live = live;
             let costs = Arc::clone(&event_loop.state().metrics.thread().costs);
-            let served = connection::serve(stream, remote, kind, opening, services, closing);
-            let served = clients::charge(remote, costs, served);
-            turn::in_turns(event_loop, served).await;
+            let served = connection::serve(stream, remote, kind, setup, services, closing);
+            let served = accounting::charge(remote, costs, served);
+            scheduler::run_scheduled(event_loop, served).await;
         });
         // Connections that come and go do not hold up those that stay.
-        turn::pass().await;
+        scheduler::yield_to_io().await;
     }
-    let ended = async { while tasks.join_next().await.is_some() {} };
+    let drained = async { while tasks.join_next().await.is_some() {} };
     // Watches do not end by themselves: what is left after this is cut with the process.
-    let _ = tokio::time::timeout(CLOSE_PATIENCE, ended).await;
+    let _ = tokio::time::timeout(CLOSE_TIMEOUT, drained).await;
 }
 
 /// Counts a connection for as long as it lives.

@@ -12,26 +12,26 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use futures_util::stream::futures_unordered::IntoIter;
 
-use crate::event_loop::turn::{self, Part as Stream};
-use crate::event_loop::{Ending, EventLoop};
+use crate::event_loop::scheduler::{self, Preemptible as Stream};
+use crate::event_loop::{EventLoop, Teardown};
 
 /// The open streams of a connection.
 pub(super) struct Streams {
     event_loop: EventLoop,
     streams: FuturesUnordered<Stream>,
     /// Whether the client has gone.
-    ending: Ending,
+    teardown: Teardown,
     /// Streams that are left then.
-    left: Option<IntoIter<Stream>>,
+    abandoned: Option<IntoIter<Stream>>,
 }
 
 impl Streams {
-    pub(super) fn new(event_loop: EventLoop, ending: Ending) -> Self {
+    pub(super) fn new(event_loop: EventLoop, teardown: Teardown) -> Self {
         Self {
             event_loop,
             streams: FuturesUnordered::new(),
-            ending,
-            left: None,
+            teardown,
+            abandoned: None,
         }
     }
 
@@ -41,21 +41,23 @@ impl Streams {
         context: &mut Context<'_>,
         mut accept: impl FnMut(&mut Context<'_>) -> Poll<ControlFlow<T, Stream>>,
     ) -> Poll<T> {
-        if self.ending.has_begun() && self.drop_left(context) {
-            self.ending.finish();
+        if self.teardown.is_draining() && self.drop_abandoned(context) {
+            self.teardown.finish();
         }
         // What is left of the last turn goes before what the client says next.
-        self.run(context);
+        self.run_ready(context);
         loop {
             match accept(context) {
                 Poll::Ready(ControlFlow::Break(end)) => return Poll::Ready(end),
                 Poll::Ready(ControlFlow::Continue(stream)) => {
                     self.streams.push(stream);
                     // At once, while its request is in the processor's cache.
-                    self.run_to_an_end(context);
+                    self.run_until_one_finishes(context);
                 }
                 Poll::Pending => {
-                    if !self.run(context) || turn::is_over(&self.event_loop, context) {
+                    if !self.run_ready(context)
+                        || scheduler::poll_expired(&self.event_loop, context)
+                    {
                         return Poll::Pending;
                     }
                 }
@@ -64,13 +66,13 @@ impl Streams {
     }
 
     /// Drops what is left of a client that has gone, as far as this turn goes; whether it was all.
-    fn drop_left(&mut self, context: &mut Context<'_>) -> bool {
+    fn drop_abandoned(&mut self, context: &mut Context<'_>) -> bool {
         let streams = &mut self.streams;
-        let left = self
-            .left
+        let abandoned = self
+            .abandoned
             .get_or_insert_with(|| mem::take(streams).into_iter());
-        while !turn::is_over(&self.event_loop, context) {
-            if left.next().is_none() {
+        while !scheduler::poll_expired(&self.event_loop, context) {
+            if abandoned.next().is_none() {
                 return true;
             }
         }
@@ -78,27 +80,27 @@ impl Streams {
     }
 
     /// Runs the streams that are ready; whether one has finished.
-    fn run(&mut self, context: &mut Context<'_>) -> bool {
+    fn run_ready(&mut self, context: &mut Context<'_>) -> bool {
         let mut has_finished = false;
-        while self.run_to_an_end(context) {
+        while self.run_until_one_finishes(context) {
             has_finished = true;
         }
         has_finished
     }
 
     /// The same until one has finished.
-    fn run_to_an_end(&mut self, context: &mut Context<'_>) -> bool {
+    fn run_until_one_finishes(&mut self, context: &mut Context<'_>) -> bool {
         !self.streams.is_empty()
-            && !turn::is_over(&self.event_loop, context)
+            && !scheduler::poll_expired(&self.event_loop, context)
             && self.streams.poll_next_unpin(context).is_ready()
     }
 
     /// Drops the streams that were open when the connection ended. There may be thousands, which go a few in a turn.
-    pub(super) async fn leave(self) {
+    pub(super) async fn drop_incrementally(self) {
         let event_loop = self.event_loop;
-        let mut streams = self.left.into_iter().flatten().chain(self.streams);
+        let mut streams = self.abandoned.into_iter().flatten().chain(self.streams);
         poll_fn(|context| {
-            while !turn::is_over(&event_loop, context) {
+            while !scheduler::poll_expired(&event_loop, context) {
                 if streams.next().is_none() {
                     return Poll::Ready(());
                 }
@@ -118,16 +120,16 @@ mod tests {
     use tokio::time::Instant;
 
     use super::*;
+    use crate::event_loop::scheduler::QUANTUM;
     use crate::event_loop::tests::event_loop;
-    use crate::event_loop::turn::TURN;
 
     /// A stream that takes a turn to be dropped.
-    struct Heavy(Arc<AtomicUsize>);
+    struct SlowDrop(Arc<AtomicUsize>);
 
-    impl Drop for Heavy {
+    impl Drop for SlowDrop {
         fn drop(&mut self) {
-            let began = Instant::now();
-            while began.elapsed() < TURN {}
+            let started = Instant::now();
+            while started.elapsed() < QUANTUM {}
             self.0.fetch_add(1, Ordering::Relaxed);
         }
     }
@@ -135,15 +137,18 @@ mod tests {
     const STREAMS: usize = 5;
 
     /// Streams that never finish, and how many of them were dropped.
-    fn heavy_streams(event_loop: &EventLoop, ending: Ending) -> (Streams, Arc<AtomicUsize>) {
+    fn slow_drop_streams(
+        event_loop: &EventLoop,
+        teardown: Teardown,
+    ) -> (Streams, Arc<AtomicUsize>) {
         let dropped = Arc::new(AtomicUsize::new(0));
-        let streams = Streams::new(event_loop.clone(), ending);
+        let streams = Streams::new(event_loop.clone(), teardown);
         for _ in 0..STREAMS {
-            let heavy = Heavy(Arc::clone(&dropped));
+            let slow_drop = SlowDrop(Arc::clone(&dropped));
             streams
                 .streams
-                .push(turn::in_turn(event_loop.clone(), async move {
-                    let _heavy = heavy;
+                .push(scheduler::preemptible(event_loop.clone(), async move {
+                    let _slow_drop = slow_drop;
                     pending().await
                 }));
         }
@@ -151,14 +156,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn streams_that_are_left_behind_go_a_few_in_a_turn() {
+    async fn abandoned_streams_are_dropped_incrementally() {
         let event_loop = event_loop();
-        let (streams, dropped) = heavy_streams(&event_loop, Ending::default());
-        let left = tokio::spawn(turn::in_turns(event_loop, streams.leave()));
+        let (streams, dropped) = slow_drop_streams(&event_loop, Teardown::default());
+        let task = tokio::spawn(scheduler::run_scheduled(
+            event_loop,
+            streams.drop_incrementally(),
+        ));
         let mut seen = Vec::new();
-        while !left.is_finished() {
+        while !task.is_finished() {
             seen.push(dropped.load(Ordering::Relaxed));
-            turn::pass().await;
+            scheduler::yield_to_io().await;
         }
         seen.dedup();
         assert_eq!(seen, (0..=STREAMS).collect::<Vec<_>>());
@@ -166,17 +174,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn calls_of_a_client_that_has_gone_end_before_its_connection_does() {
+    async fn streams_are_dropped_before_the_disconnect_is_reported() {
         let event_loop = event_loop();
-        let (ending, seen) = (Ending::default(), Arc::new(Mutex::new(Vec::new())));
-        let (mut streams, dropped) = heavy_streams(&event_loop, ending.clone());
+        let (teardown, seen) = (Teardown::default(), Arc::new(Mutex::new(Vec::new())));
+        let (mut streams, dropped) = slow_drop_streams(&event_loop, teardown.clone());
         let connection = poll_fn({
             let seen = Arc::clone(&seen);
             move |context| {
                 streams.poll(context, |context| {
                     seen.lock().unwrap().push(dropped.load(Ordering::Relaxed));
                     // As a socket does that has ended.
-                    if ending.begin() {
+                    if teardown.on_disconnect() {
                         return Poll::Ready(ControlFlow::Break(()));
                     }
                     context.waker().wake_by_ref();
@@ -184,7 +192,7 @@ mod tests {
                 })
             }
         });
-        tokio::spawn(turn::in_turns(event_loop, connection))
+        tokio::spawn(scheduler::run_scheduled(event_loop, connection))
             .await
             .expect("it ends");
         let mut seen = seen.lock().unwrap().clone();

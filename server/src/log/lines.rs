@@ -4,7 +4,7 @@
 use std::fmt::Display;
 use std::time::Duration;
 
-use quorate_core::node::{Applied, Forced};
+use quorate_core::node::{Applied, ForcedNewCluster};
 use quorate_core::types::{ClusterId, MemberId, Revision};
 use quorate_core::wal::Metadata;
 use tracing::{error, info, warn};
@@ -13,7 +13,9 @@ pub use super::starting::starting;
 pub use quorate_daemon::log::running;
 
 use super::FATAL;
-use crate::config::{Config, Discovery, Notice, NoticeLevel, Refusal, duration_text, texts};
+use crate::config::{
+    Config, ConfigRejection, Discovery, Notice, NoticeLevel, duration_text, texts,
+};
 use crate::vitals::Phase;
 
 /// What a client listener carries.
@@ -48,7 +50,7 @@ pub fn notices(notices: &[Notice]) {
 }
 
 /// Why the configuration cannot be run: the last lines before the exit.
-pub fn refused(refusal: &Refusal, arguments: &[String]) {
+pub fn refused(refusal: &ConfigRejection, arguments: &[String]) {
     notices(&refusal.notices);
     if let Some(variable) = &refusal.shadowed_variable {
         error!(
@@ -64,7 +66,7 @@ pub fn refused(refusal: &Refusal, arguments: &[String]) {
 }
 
 /// The other members are lost, and this one goes on without them.
-pub(crate) fn forcing_new_cluster(own: Metadata, forced: &Forced) {
+pub(crate) fn forcing_new_cluster(own: Metadata, forced: &ForcedNewCluster) {
     let removed: Vec<_> = forced.removed.iter().map(|id| hex(id.0)).collect();
     info!(
         "cluster-id" = hex(own.cluster.0),
@@ -114,7 +116,7 @@ pub fn starting_member(member: MemberId, cluster: ClusterId) {
 }
 
 /// This member waits for a leader as long at its start as at any other time, unless there is no other member.
-pub(crate) fn patient(election_ticks: u32) {
+pub(crate) fn skipping_tick_advance(election_ticks: u32) {
     info!(
         "election-ticks" = election_ticks,
         "skipping initial election tick advance"
@@ -189,10 +191,10 @@ pub fn now_serving(member: MemberId, config: &Config) {
 /// How long each part of the start took.
 pub(crate) fn started(phases: &[(Phase, Duration)]) {
     let total = phases.iter().map(|(_, took)| *took).sum();
-    let each = phases
+    let durations = phases
         .iter()
-        .map(|(phase, took)| format!("{} {}", phase.words(), duration_text(*took)));
-    let phases = each.collect::<Vec<_>>().join(", ");
+        .map(|(phase, took)| format!("{} {}", phase.description(), duration_text(*took)));
+    let phases = durations.collect::<Vec<_>>().join(", ");
     info!(took = duration_text(total), phases, "started");
 }
 
@@ -271,7 +273,7 @@ pub fn slow_fdatasync(took: Duration) {
 mod tests {
     use super::*;
     use crate::config::{LogConfig, Outcome, parse};
-    use quorate_daemon::log::captured::{logged, steady};
+    use quorate_daemon::log::captured::{logged, normalize};
 
     fn config(line: &str) -> Config {
         let arguments: Vec<_> = line.split_whitespace().map(str::to_owned).collect();
@@ -284,12 +286,12 @@ mod tests {
     fn lines(work: impl FnOnce()) -> Vec<String> {
         logged(&LogConfig::default(), work)
             .iter()
-            .map(|line| steady(line))
+            .map(|line| normalize(line))
             .collect()
     }
 
     #[test]
-    fn the_awaited_lines_read_as_etcds() {
+    fn well_known_lines_match_etcd() {
         let config = config("--name=m1 --data-dir=d1");
         let lines = lines(|| {
             ready_to_serve_client_requests();
@@ -316,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_configuration_says_how_it_was_called_and_why() {
+    fn invalid_configuration_logs_arguments_and_reason() {
         let arguments = ["quorate".to_owned(), "foo".to_owned()];
         let Outcome::Refused(refusal) = parse(&arguments[1..], &[]) else {
             panic!()

@@ -25,17 +25,17 @@ pub fn starting(config: &Config, member_initialized: bool) {
 }
 
 fn fields(config: &Config, member_initialized: bool) -> Vec<(&'static str, Value)> {
-    let mut fields = program();
+    let mut fields = build_fields();
     fields.push(("member-initialized", member_initialized.into()));
-    fields.extend(member(config));
-    fields.extend(cluster(config, member_initialized));
-    fields.extend(limits(config));
-    fields.extend(history(config));
-    fields.extend(announced(config, DISCOVERY));
+    fields.extend(member_fields(config));
+    fields.extend(cluster_fields(config, member_initialized));
+    fields.extend(limit_fields(config));
+    fields.extend(history_fields(config));
+    fields.extend(flag_fields(config, DISCOVERY));
     fields.extend([
         (
             "downgrade-check-interval",
-            config.announced.of("downgrade-check-time"),
+            config.announced.get("downgrade-check-time"),
         ),
         ("max-learners", config.max_learners.into()),
         ("v2-deprecation", V2_DEPRECATION.into()),
@@ -43,7 +43,7 @@ fn fields(config: &Config, member_initialized: bool) -> Vec<(&'static str, Value
     fields
 }
 
-fn program() -> Vec<(&'static str, Value)> {
+fn build_fields() -> Vec<(&'static str, Value)> {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     vec![
         ("quorate-version", env!("CARGO_PKG_VERSION").into()),
@@ -52,7 +52,7 @@ fn program() -> Vec<(&'static str, Value)> {
     ]
 }
 
-fn member(config: &Config) -> Vec<(&'static str, Value)> {
+fn member_fields(config: &Config) -> Vec<(&'static str, Value)> {
     let dedicated = config.dedicated_wal_dir.as_deref().map(path);
     let dedicated = dedicated.unwrap_or_else(|| "".into());
     let mut fields = vec![
@@ -75,7 +75,7 @@ fn member(config: &Config) -> Vec<(&'static str, Value)> {
             config.initial_election_tick_advance.into(),
         ),
     ];
-    fields.extend(announced(
+    fields.extend(flag_fields(
         config,
         &[
             "snapshot-count",
@@ -88,7 +88,7 @@ fn member(config: &Config) -> Vec<(&'static str, Value)> {
 }
 
 /// As in etcd, a member with data says nothing of the cluster that it would begin without.
-fn cluster(config: &Config, member_initialized: bool) -> Vec<(&'static str, Value)> {
+fn cluster_fields(config: &Config, member_initialized: bool) -> Vec<(&'static str, Value)> {
     let unless_initialized = |text: &str| if member_initialized { "" } else { text }.into();
     let state = if config.joins_existing_cluster {
         "existing"
@@ -121,7 +121,7 @@ fn cluster(config: &Config, member_initialized: bool) -> Vec<(&'static str, Valu
     ]
 }
 
-fn limits(config: &Config) -> Vec<(&'static str, Value)> {
+fn limit_fields(config: &Config) -> Vec<(&'static str, Value)> {
     vec![
         ("quota-backend-bytes", config.quota_bytes.into()),
         ("max-request-bytes", config.max_request_bytes.into()),
@@ -134,7 +134,7 @@ fn limits(config: &Config) -> Vec<(&'static str, Value)> {
     ]
 }
 
-fn history(config: &Config) -> Vec<(&'static str, Value)> {
+fn history_fields(config: &Config) -> Vec<(&'static str, Value)> {
     // etcd shows a number of revisions as so many nanoseconds.
     let retention = match config.retention {
         Retention::All => "0s".to_owned(),
@@ -156,7 +156,7 @@ fn history(config: &Config) -> Vec<(&'static str, Value)> {
         ),
         (
             "auto-compaction-mode",
-            config.announced.of("auto-compaction-mode"),
+            config.announced.get("auto-compaction-mode"),
         ),
         ("auto-compaction-retention", retention.as_str().into()),
         ("auto-compaction-interval", retention.into()),
@@ -179,8 +179,8 @@ const DISCOVERY: &[&str] = &[
     "discovery-user",
 ];
 
-fn announced(config: &Config, flags: &[&'static str]) -> Vec<(&'static str, Value)> {
-    let named = flags.iter().map(|flag| (*flag, config.announced.of(flag)));
+fn flag_fields(config: &Config, flags: &[&'static str]) -> Vec<(&'static str, Value)> {
+    let named = flags.iter().map(|flag| (*flag, config.announced.get(flag)));
     named.collect()
 }
 
@@ -199,7 +199,7 @@ mod tests {
     use quorate_daemon::log::captured::logged;
 
     /// What etcd 3.7.4 writes, in its order.
-    const ETCDS: &str = "etcd-version git-sha go-version go-os go-arch max-cpu-set max-cpu-available \
+    const ETCD_FIELDS: &str = "etcd-version git-sha go-version go-os go-arch max-cpu-set max-cpu-available \
         member-initialized name data-dir wal-dir wal-dir-dedicated member-dir force-new-cluster heartbeat-interval \
         election-timeout initial-election-tick-advance snapshot-count max-wals max-snapshots snapshot-catchup-entries \
         initial-advertise-peer-urls listen-peer-urls advertise-client-urls listen-client-urls listen-metrics-urls \
@@ -212,7 +212,7 @@ mod tests {
         downgrade-check-interval max-learners v2-deprecation";
 
     /// Those that mean nothing here: the program is no Go.
-    const LEFT_OUT: [&str; 5] = ["git-sha", "go-version", "go-os", "go-arch", "max-cpu-set"];
+    const OMITTED_FIELDS: [&str; 5] = ["git-sha", "go-version", "go-os", "go-arch", "max-cpu-set"];
 
     fn config(line: &str) -> Config {
         let arguments: Vec<_> = line.split_whitespace().map(str::to_owned).collect();
@@ -223,25 +223,25 @@ mod tests {
     }
 
     #[test]
-    fn the_fields_are_etcds_in_its_order() {
+    fn fields_match_etcd_names_and_order() {
         let fields = fields(&config("--name=m1"), false);
         let names: Vec<_> = fields.iter().map(|(name, _)| *name).collect();
-        let mut wanted = vec!["quorate-version"];
-        let etcds = ETCDS.split_whitespace();
-        wanted.extend(etcds.filter(|name| !LEFT_OUT.contains(name)));
-        assert_eq!(names, wanted);
+        let mut expected = vec!["quorate-version"];
+        let etcd_fields = ETCD_FIELDS.split_whitespace();
+        expected.extend(etcd_fields.filter(|name| !OMITTED_FIELDS.contains(name)));
+        assert_eq!(names, expected);
     }
 
     #[test]
-    fn what_was_asked_for_is_said_also_where_it_has_no_effect() {
+    fn configured_values_are_logged_even_if_ignored() {
         let config = config(
             "--name=m1 --wal-dir=w --snapshot-catchup-entries=1000 --snapshot-count=7 --v2-deprecation=gone \
              --auto-compaction-mode=revision --auto-compaction-retention=5 --downgrade-check-time=90s \
              --feature-gates=CompactHashCheck=true,AllBeta=false --initial-election-tick-advance=false",
         );
         let lines = logged(&LogConfig::default(), || starting(&config, true));
-        let said: Value = serde_json::from_str(&lines[0]).unwrap();
-        for (name, wanted) in [
+        let logged_fields: Value = serde_json::from_str(&lines[0]).unwrap();
+        for (name, expected) in [
             ("msg", "starting an etcd server".into()),
             ("member-initialized", true.into()),
             ("wal-dir", "w".into()),
@@ -261,7 +261,7 @@ mod tests {
                     .into(),
             ),
         ] {
-            assert_eq!(said[name], wanted, "{name}");
+            assert_eq!(logged_fields[name], expected, "{name}");
         }
         assert!(lines[0].contains(r#""snapshot-catchup-entries":1000,"#));
     }

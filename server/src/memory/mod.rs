@@ -12,9 +12,9 @@ mod policy;
 use std::fs;
 
 /// What `/proc/self/limits` calls the limit.
-const LIMIT: &str = "Max locked memory";
+const MEMLOCK_LIMIT: &str = "Max locked memory";
 /// The capability that lifts it, by its number: `CAP_IPC_LOCK`.
-const CAPABILITY: u32 = 14;
+const CAP_IPC_LOCK: u32 = 14;
 
 /// Locks all memory, that of now and that to come.
 ///
@@ -47,7 +47,7 @@ pub fn check() -> Result<(), String> {
 fn permitted(limits: &str, status: &str) -> Result<(), String> {
     let limit = limits
         .lines()
-        .find_map(|line| line.strip_prefix(LIMIT))
+        .find_map(|line| line.strip_prefix(MEMLOCK_LIMIT))
         .and_then(|values| values.split_whitespace().next())
         .unwrap_or("unknown");
     let capabilities = status
@@ -55,7 +55,7 @@ fn permitted(limits: &str, status: &str) -> Result<(), String> {
         .find_map(|line| line.strip_prefix("CapEff:"))
         .and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok())
         .unwrap_or(0);
-    if limit == "unlimited" || capabilities >> CAPABILITY & 1 == 1 {
+    if limit == "unlimited" || capabilities >> CAP_IPC_LOCK & 1 == 1 {
         return Ok(());
     }
     Err(format!(
@@ -80,8 +80,8 @@ mod tests {
         let (none, some) = (status("0000000000000000"), status("0000000000004000"));
         assert_eq!(permitted(&limits("unlimited"), &none), Ok(()));
         assert_eq!(permitted(&limits("8388608"), &some), Ok(()));
-        let refused = permitted(&limits("8388608"), &none).unwrap_err();
-        assert!(refused.contains("limited to 8388608 bytes"), "{refused}");
+        let error = permitted(&limits("8388608"), &none).unwrap_err();
+        assert!(error.contains("limited to 8388608 bytes"), "{error}");
         assert!(
             permitted("", "").is_err(),
             "what is not known is no permission"

@@ -21,17 +21,23 @@ pub struct BackupMetrics {
     /// Whether another cluster with the same id interferes with this leader's backups.
     pub(crate) conflict: Gauge,
     /// Since when the oldest write waits that is not backed up.
-    behind: Mutex<Option<Instant>>,
+    oldest_pending_write: Mutex<Option<Instant>>,
 }
 
 impl BackupMetrics {
     /// Says since when the oldest write waits that is not backed up; none while all are, and while another member leads.
-    pub fn set_behind(&self, since: Option<Instant>) {
-        *self.behind.lock().unwrap_or_else(PoisonError::into_inner) = since;
+    pub fn set_oldest_pending_write(&self, since: Option<Instant>) {
+        *self
+            .oldest_pending_write
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = since;
     }
 
     /// What was said last.
-    pub fn behind(&self) -> Option<Instant> {
-        *self.behind.lock().unwrap_or_else(PoisonError::into_inner)
+    pub fn oldest_pending_write(&self) -> Option<Instant> {
+        *self
+            .oldest_pending_write
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -19,7 +19,7 @@ use std::time::Duration;
 const CLIENTS_MAX: usize = 64;
 
 /// Clients that are shown.
-const SHOWN_MAX: usize = 10;
+const TOP_CLIENTS_MAX: usize = 10;
 
 /// What is told is the current period and the one before it.
 const PERIOD: Duration = Duration::from_secs(30);
@@ -59,9 +59,9 @@ pub struct Costs(Mutex<Periods>);
 
 #[derive(Debug, Default)]
 struct Periods {
-    number: u32,
+    period_index: u32,
     current: Sketch,
-    last: Sketch,
+    previous: Sketch,
 }
 
 #[derive(Debug, Default)]
@@ -82,7 +82,7 @@ impl Client {
     }
 
     /// Any other one.
-    pub fn at(address: &str, agent: &str) -> Self {
+    pub fn anonymous(address: &str, agent: &str) -> Self {
         Self::new("", address, agent)
     }
 
@@ -101,15 +101,15 @@ impl Client {
 
 /// The beginning of a text, with what a terminal would not print written out.
 fn printable(text: &str) -> String {
-    let mut shown = String::new();
+    let mut escaped = String::new();
     for character in text.chars().take(NAME_CHARACTERS_MAX) {
         if matches!(character, '\'' | '"' | '\\') {
-            shown.push(character);
+            escaped.push(character);
         } else {
-            shown.extend(character.escape_debug());
+            escaped.extend(character.escape_debug());
         }
     }
-    shown
+    escaped
 }
 
 impl AddAssign for Cost {
@@ -128,8 +128,8 @@ impl Costs {
     }
 
     /// Forgets what is too long ago; `now` counts from the start.
-    pub(crate) fn go_on(&self, now: Duration) {
-        self.lock().go_on(now);
+    pub(crate) fn advance(&self, now: Duration) {
+        self.lock().advance(now);
     }
 
     fn lock(&self) -> MutexGuard<'_, Periods> {
@@ -138,17 +138,17 @@ impl Costs {
 }
 
 impl Periods {
-    fn go_on(&mut self, now: Duration) {
+    fn advance(&mut self, now: Duration) {
         let number = period(now);
-        if number == self.number {
+        if number == self.period_index {
             return;
         }
-        mem::swap(&mut self.current, &mut self.last);
+        mem::swap(&mut self.current, &mut self.previous);
         self.current.0.clear();
-        if number != self.number + 1 {
-            self.last.0.clear();
+        if number != self.period_index + 1 {
+            self.previous.0.clear();
         }
-        self.number = number;
+        self.period_index = number;
     }
 }
 
@@ -156,11 +156,11 @@ impl Sketch {
     fn add(&mut self, client: &Arc<Client>, cost: Cost) {
         let entries = &mut self.0;
         let is_same = |entry: &Entry| Arc::ptr_eq(&entry.client, client) || entry.client == *client;
-        if let Some(at) = entries.iter().position(is_same) {
-            entries[at].cost += cost;
-            entries[at].weight += cost.time;
+        if let Some(index) = entries.iter().position(is_same) {
+            entries[index].cost += cost;
+            entries[index].weight += cost.time;
             // Those that come often are soon found at once.
-            entries.swap(at, at.saturating_sub(1));
+            entries.swap(index, index.saturating_sub(1));
             return;
         }
         let client = Arc::clone(client);
@@ -173,10 +173,10 @@ impl Sketch {
             });
             return;
         }
-        let least = entries.iter_mut().min_by_key(|entry| entry.weight);
-        let least = least.expect("it is full");
-        let weight = least.weight + cost.time;
-        *least = Entry {
+        let lightest = entries.iter_mut().min_by_key(|entry| entry.weight);
+        let lightest = lightest.expect("it is full");
+        let weight = lightest.weight + cost.time;
+        *lightest = Entry {
             client,
             cost,
             weight,
@@ -189,24 +189,24 @@ fn period(now: Duration) -> u32 {
 }
 
 /// Those that cost the most at all these places, the first the most; and for how long that was counted.
-pub(super) fn largest<'a>(
-    places: impl Iterator<Item = &'a Costs>,
+pub(super) fn top_clients<'a>(
+    per_thread: impl Iterator<Item = &'a Costs>,
     now: Duration,
 ) -> (Vec<(Arc<Client>, Cost)>, Duration) {
     let mut sums = BTreeMap::<Arc<Client>, Cost>::new();
-    for costs in places {
+    for costs in per_thread {
         let mut periods = costs.lock();
-        periods.go_on(now);
-        for entry in periods.current.0.iter().chain(&periods.last.0) {
+        periods.advance(now);
+        for entry in periods.current.0.iter().chain(&periods.previous.0) {
             *sums.entry(Arc::clone(&entry.client)).or_default() += entry.cost;
         }
     }
     let mut clients: Vec<_> = sums.into_iter().collect();
     clients.sort_by_key(|(_, cost)| std::cmp::Reverse(cost.time));
-    clients.truncate(SHOWN_MAX);
-    let begin = PERIOD * period(now).saturating_sub(1);
+    clients.truncate(TOP_CLIENTS_MAX);
+    let window_start = PERIOD * period(now).saturating_sub(1);
     // A rate over less says nothing.
-    (clients, (now - begin).max(Duration::from_secs(1)))
+    (clients, (now - window_start).max(Duration::from_secs(1)))
 }
 
 #[cfg(test)]
@@ -221,62 +221,66 @@ mod tests {
         }
     }
 
-    fn shown(costs: &Costs, now: Duration) -> Vec<(String, u64)> {
-        let (clients, _) = largest([costs].into_iter(), now);
+    fn top_request_counts(costs: &Costs, now: Duration) -> Vec<(String, u64)> {
+        let (clients, _) = top_clients([costs].into_iter(), now);
         let name = |(client, cost): (Arc<Client>, Cost)| (client.address.clone(), cost.requests);
         clients.into_iter().map(name).collect()
     }
 
     #[test]
-    fn who_costs_the_most_is_found_among_thousands() {
+    fn heavy_hitter_is_found_among_thousands_of_clients() {
         let costs = Costs::default();
-        let greedy = Arc::new(Client::at("greedy", ""));
+        let heavy_hitter = Arc::new(Client::anonymous("greedy", ""));
         for number in 0..20_000 {
-            let other = Arc::new(Client::at(
+            let other = Arc::new(Client::anonymous(
                 &format!("10.0.{}.{}", number / 200, number % 200),
                 "",
             ));
             costs.add(&other, cost(10));
             if number % 10 == 0 {
-                costs.add(&greedy, cost(10));
+                costs.add(&heavy_hitter, cost(10));
             }
         }
         assert!(costs.lock().current.0.len() <= CLIENTS_MAX);
-        let shown = shown(&costs, Duration::ZERO);
-        assert_eq!(shown.len(), SHOWN_MAX);
-        assert_eq!(shown[0].0, "greedy");
-        let counted = shown[0].1;
+        let top = top_request_counts(&costs, Duration::ZERO);
+        assert_eq!(top.len(), TOP_CLIENTS_MAX);
+        assert_eq!(top[0].0, "greedy");
+        let counted = top[0].1;
         assert!((1_500..=2_000).contains(&counted), "{counted} of 2,000");
     }
 
     #[test]
     fn connections_and_threads_of_one_client_add_up() {
         let costs = [Costs::default(), Costs::default()];
-        for place in [0, 1, 1] {
-            costs[place].add(&Arc::new(Client::at("a", "x/1")), cost(1));
+        for thread in [0, 1, 1] {
+            costs[thread].add(&Arc::new(Client::anonymous("a", "x/1")), cost(1));
         }
-        costs[0].add(&Arc::new(Client::at("a", "x/2")), cost(9));
-        let (clients, _) = largest(costs.iter(), Duration::ZERO);
+        costs[0].add(&Arc::new(Client::anonymous("a", "x/2")), cost(9));
+        let (clients, _) = top_clients(costs.iter(), Duration::ZERO);
         let requests: Vec<_> = clients.iter().map(|(_, cost)| cost.requests).collect();
         assert_eq!(requests, [1, 3]);
     }
 
     #[test]
-    fn what_was_a_minute_ago_is_forgotten() {
+    fn costs_older_than_a_minute_expire() {
         let (costs, client) = (Costs::default(), Arc::new(Client::user("root")));
         let at = Duration::from_secs;
         costs.add(&client, cost(1));
-        assert_eq!(shown(&costs, at(59)).len(), 1);
-        assert_eq!(shown(&costs, at(60)).len(), 0);
+        assert_eq!(top_request_counts(&costs, at(59)).len(), 1);
+        assert_eq!(top_request_counts(&costs, at(60)).len(), 0);
         costs.add(&client, cost(1));
-        assert_eq!(shown(&costs, at(1_000)).len(), 0, "nobody looked meanwhile");
-        let (_, counted) = largest([&costs].into_iter(), at(1_000));
-        assert_eq!(counted, at(1_000 - 32 * 30));
+        assert_eq!(
+            top_request_counts(&costs, at(1_000)).len(),
+            0,
+            "nobody looked meanwhile"
+        );
+        let (_, window) = top_clients([&costs].into_iter(), at(1_000));
+        assert_eq!(window, at(1_000 - 32 * 30));
     }
 
     #[test]
     fn names_are_short_and_printable() {
-        let client = Client::at("10.0.0.1", "a\u{1b}[2J\n\u{202e}\"\\é");
+        let client = Client::anonymous("10.0.0.1", "a\u{1b}[2J\n\u{202e}\"\\é");
         assert_eq!(client.agent, "a\\u{1b}[2J\\n\\u{202e}\"\\é");
         let client = Client::user(&"é".repeat(1_000));
         assert_eq!(client.user, "é".repeat(NAME_CHARACTERS_MAX));

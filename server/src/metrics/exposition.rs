@@ -104,7 +104,7 @@ impl Exposition {
     }
 
     /// The whole text.
-    pub(super) fn text(self) -> String {
+    pub(super) fn into_text(self) -> String {
         let bytes = self.families.iter().map(|(name, family)| {
             let head = "# HELP  \n# TYPE  histogram\n".len() + 2 * name.len() + family.help.len();
             head + family.lines.len()
@@ -208,13 +208,13 @@ fn push_value(out: &mut String, value: f64) {
 
 /// As Go's shortest `%g` prints it: `0.001`, `20000`, `1.048576e+06`, `+Inf`.
 fn push_number(out: &mut String, value: f64) {
-    let size = value.abs();
+    let magnitude = value.abs();
     let written = if value.is_infinite() {
         out.write_str(if value > 0.0 { "+Inf" } else { "-Inf" })
-    } else if size < 1e6 && value.fract() == 0.0 {
+    } else if magnitude < 1e6 && value.fract() == 0.0 {
         // Most numbers are counts, and these are written several times as fast.
         write!(out, "{}", value as i32)
-    } else if value.is_nan() || (1e-4..1e6).contains(&size) {
+    } else if value.is_nan() || (1e-4..1e6).contains(&magnitude) {
         write!(out, "{}", value)
     } else {
         let start = out.len();
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn families_and_labels_stand_in_order() {
+    fn families_and_samples_are_sorted() {
         let mut exposition = Exposition::default();
         exposition.number("b", Type::Gauge, "B.", &[], 1.5);
         exposition.number(
@@ -291,7 +291,7 @@ mod tests {
         }
         exposition.histogram("h", "H.", &[("t", "v")], &histogram.snapshot());
         assert_eq!(
-            exposition.text(),
+            exposition.into_text(),
             "# HELP a_total A.\n# TYPE a_total counter\n\
              a_total{c=\"a\",z=\"0\"} 4\na_total{c=\"x\\\"y\\n\",z=\"1\"} 3\n\
              # HELP b B.\n# TYPE b gauge\nb 1.5\n\

@@ -28,22 +28,22 @@ pub struct Method {
 }
 
 impl Method {
-    const fn of(rpc: Rpc) -> Self {
+    const fn from_rpc(rpc: Rpc) -> Self {
         Self {
             service: rpc.service(),
             name: rpc.name(),
-            kind: rpc.flow(),
+            kind: rpc.method_type(),
         }
     }
 }
 
 /// The methods that etcd presets.
-pub const METHODS: [Method; Rpc::COUNTED] = {
-    let mut methods = [Method::of(Rpc::at_place(0)); Rpc::COUNTED];
-    let mut place = 1;
-    while place < methods.len() {
-        methods[place] = Method::of(Rpc::at_place(place));
-        place += 1;
+pub const METHODS: [Method; Rpc::METERED_COUNT] = {
+    let mut methods = [Method::from_rpc(Rpc::from_index(0)); Rpc::METERED_COUNT];
+    let mut position = 1;
+    while position < methods.len() {
+        methods[position] = Method::from_rpc(Rpc::from_index(position));
+        position += 1;
     }
     methods
 };
@@ -71,11 +71,11 @@ pub const CODES: [&str; 17] = [
 
 /// Where in [`METHODS`] a path such as `/etcdserverpb.KV/Put` is; none for methods that are not counted.
 pub fn method_index(path: &str) -> Option<usize> {
-    Rpc::at(path)?.counted()
+    Rpc::from_path(path)?.metrics_index()
 }
 
 /// The bounds of `grpc_server_handling_seconds`.
-const HANDLING: Buckets = Buckets {
+const HANDLING_BUCKETS: Buckets = Buckets {
     bounds: &[
         0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0,
     ],
@@ -104,12 +104,12 @@ impl MethodMetrics {
             handled: Default::default(),
             received: Counter::default(),
             sent: Counter::default(),
-            handling: extensive.then(|| Histogram::new(HANDLING)),
+            handling: extensive.then(|| Histogram::new(HANDLING_BUCKETS)),
         }
     }
 
     /// Notes the end of a call with the code of this number; what is no code counts as unknown.
-    pub fn end(&self, code: i32, took: std::time::Duration) {
+    pub fn end(&self, code: i32, latency: std::time::Duration) {
         const UNKNOWN: usize = 2;
         let code = usize::try_from(code)
             .ok()
@@ -117,7 +117,7 @@ impl MethodMetrics {
             .unwrap_or(UNKNOWN);
         self.handled[code].increment();
         if let Some(handling) = &self.handling {
-            handling.observe(took);
+            handling.observe(latency);
         }
     }
 }
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn calls_end_with_their_code() {
+    fn completed_calls_are_counted_by_status_code() {
         let method = MethodMetrics::new(true);
         for code in [0, 16, 17, -1] {
             method.end(code, std::time::Duration::from_millis(3));

@@ -27,7 +27,7 @@ use std::time::Instant;
 
 use quorate_core::types::MemberId;
 
-use self::per_thread::Threads;
+use self::per_thread::ThreadShards;
 use crate::config::FeatureGates;
 use crate::vitals::Vitals;
 
@@ -91,7 +91,7 @@ pub struct Identity {
 #[derive(Debug)]
 pub struct Metrics {
     identity: Identity,
-    threads: Threads,
+    threads: ThreadShards,
     /// What is done behind the services.
     pub work: WorkMetrics,
     /// What holds the member up.
@@ -190,19 +190,19 @@ impl SnapshotMetrics {
     }
 
     /// And is there or not.
-    pub fn end(&self, began: Instant, succeeded: bool) {
+    pub fn end(&self, started_at: Instant, succeeded: bool) {
         self.in_flight.add(-1);
         if succeeded {
             self.succeeded.increment();
-            self.duration.observe(began.elapsed());
+            self.duration.observe(started_at.elapsed());
         } else {
             self.failed.increment();
         }
     }
 
     /// One sets out for this member; if it is dropped before its end, it has not arrived.
-    pub(crate) fn arrive(&self) -> Arriving<'_> {
-        Arriving(Some((self, self.begin())))
+    pub(crate) fn begin_receive(&self) -> SnapshotReceiveGuard<'_> {
+        SnapshotReceiveGuard(Some((self, self.begin())))
     }
 
     /// Whether there ever was one.
@@ -212,22 +212,22 @@ impl SnapshotMetrics {
 }
 
 /// An image on its way here; one whose connection breaks has not arrived.
-pub(crate) struct Arriving<'a>(Option<(&'a SnapshotMetrics, Instant)>);
+pub(crate) struct SnapshotReceiveGuard<'a>(Option<(&'a SnapshotMetrics, Instant)>);
 
-impl Arriving<'_> {
+impl SnapshotReceiveGuard<'_> {
     /// It is there or not.
-    pub(crate) fn end(mut self, arrived: bool) {
-        self.finish(arrived);
+    pub(crate) fn end(mut self, succeeded: bool) {
+        self.finish(succeeded);
     }
 
-    fn finish(&mut self, arrived: bool) {
-        if let Some((metrics, began)) = self.0.take() {
-            metrics.end(began, arrived);
+    fn finish(&mut self, succeeded: bool) {
+        if let Some((metrics, started_at)) = self.0.take() {
+            metrics.end(started_at, succeeded);
         }
     }
 }
 
-impl Drop for Arriving<'_> {
+impl Drop for SnapshotReceiveGuard<'_> {
     fn drop(&mut self) {
         self.finish(false);
     }
@@ -308,7 +308,7 @@ impl Metrics {
     /// Numbers that start at zero.
     pub fn new(identity: Identity) -> Self {
         Self {
-            threads: Threads::new(identity.extensive),
+            threads: ThreadShards::new(identity.extensive),
             identity,
             work: WorkMetrics::default(),
             vitals: Arc::default(),
@@ -336,7 +336,7 @@ impl Metrics {
 
     /// The numbers of the calling thread.
     pub fn thread(&self) -> &ThreadMetrics {
-        self.threads.mine()
+        self.threads.current()
     }
 
     /// The same by the name that it had before.
@@ -351,7 +351,7 @@ impl Metrics {
     }
 
     /// Notes the result of the check `name` of `/livez` or `/readyz`.
-    pub fn health_checked(&self, kind: &'static str, name: &'static str, succeeded: bool) {
+    pub fn record_health_check(&self, kind: &'static str, name: &'static str, succeeded: bool) {
         let mut checks = self
             .health_checks
             .lock()

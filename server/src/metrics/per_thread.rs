@@ -127,30 +127,30 @@ impl ThreadMetrics {
     }
 
     /// Notes how long a request of this type (one of [`REQUEST_TYPES`]) took from its arrival to its answer.
-    pub fn request_done(&self, request_type: &str, succeeded: bool, took: Duration) {
+    pub fn request_done(&self, request_type: &str, succeeded: bool, latency: Duration) {
         let index = REQUEST_TYPES
             .iter()
             .position(|known| *known == request_type);
         let index = index.expect("request types are named by the table");
-        self.request_duration[index][usize::from(succeeded)].observe(took);
+        self.request_duration[index][usize::from(succeeded)].observe(latency);
     }
 
     /// Notes a response of a watch stream: how many events it has, and how long it took to be made.
-    pub fn watch_answered(&self, events: usize, is_control: bool, took: Duration) {
+    pub fn record_watch_response(&self, events: usize, is_control: bool, latency: Duration) {
         if events > 0 {
             self.events.add(events as u64);
-            self.watch_response.observe(took);
-            self.watch_event.observe(took / events as u32);
+            self.watch_response.observe(latency);
+            self.watch_event.observe(latency / events as u32);
         } else if is_control {
-            self.watch_control.observe(took);
+            self.watch_control.observe(latency);
         } else {
-            self.watch_progress.observe(took);
+            self.watch_progress.observe(latency);
         }
     }
 
     /// Notes how long a read of the store took.
-    pub fn range_done(&self, succeeded: bool, took: Duration) {
-        self.range_duration[usize::from(succeeded)].observe(took);
+    pub fn range_done(&self, succeeded: bool, latency: Duration) {
+        self.range_duration[usize::from(succeeded)].observe(latency);
     }
 
     /// Notes a request of a client that says it has this API version; `kind` is `unary` or `stream`.
@@ -167,12 +167,12 @@ impl ThreadMetrics {
             *count += 1;
             return;
         }
-        let kept = if requests.len() < CLIENT_VERSIONS_MAX {
+        let label = if requests.len() < CLIENT_VERSIONS_MAX {
             version
         } else {
             "unknown"
         };
-        *requests.entry((kept.to_owned(), kind)).or_default() += 1;
+        *requests.entry((label.to_owned(), kind)).or_default() += 1;
     }
 }
 
@@ -180,38 +180,38 @@ impl ThreadMetrics {
 const THREADS_MAX: usize = 16;
 
 /// Threads that have asked for their numbers.
-static SEEN: AtomicUsize = AtomicUsize::new(0);
+static NEXT_SHARD: AtomicUsize = AtomicUsize::new(0);
 
 /// The numbers of all threads of one member.
 #[derive(Debug)]
-pub(super) struct Threads {
+pub(super) struct ThreadShards {
     // Boxes of their own, so that two threads do not meet in one cache line.
-    threads: [Box<ThreadMetrics>; THREADS_MAX],
+    shards: [Box<ThreadMetrics>; THREADS_MAX],
 }
 
-impl Threads {
+impl ThreadShards {
     pub(super) fn new(extensive: bool) -> Self {
         Self {
-            threads: std::array::from_fn(|_| Box::new(ThreadMetrics::new(extensive))),
+            shards: std::array::from_fn(|_| Box::new(ThreadMetrics::new(extensive))),
         }
     }
 
     /// Those of the calling thread: they are dealt out in the order in which threads come.
-    pub(super) fn mine(&self) -> &ThreadMetrics {
+    pub(super) fn current(&self) -> &ThreadMetrics {
         thread_local! {
-            static MINE: usize = SEEN.fetch_add(1, Ordering::Relaxed) % THREADS_MAX;
+            static SHARD_INDEX: usize = NEXT_SHARD.fetch_add(1, Ordering::Relaxed) % THREADS_MAX;
         }
-        &self.threads[MINE.with(|index| *index)]
+        &self.shards[SHARD_INDEX.with(|index| *index)]
     }
 
     /// Those that were dealt out; the others are all zeros.
-    fn used(&self) -> &[Box<ThreadMetrics>] {
-        &self.threads[..SEEN.load(Ordering::Relaxed).clamp(1, THREADS_MAX)]
+    fn assigned(&self) -> &[Box<ThreadMetrics>] {
+        &self.shards[..NEXT_SHARD.load(Ordering::Relaxed).clamp(1, THREADS_MAX)]
     }
 
     /// The sum of a counter over all threads.
     pub(super) fn sum(&self, counter: impl Fn(&ThreadMetrics) -> &Counter) -> u64 {
-        self.used()
+        self.assigned()
             .iter()
             .map(|thread| counter(thread).value())
             .sum()
@@ -223,7 +223,7 @@ impl Threads {
         histogram: impl Fn(&ThreadMetrics) -> &Histogram,
     ) -> HistogramSnapshot {
         let mut snapshots = self
-            .used()
+            .assigned()
             .iter()
             .map(|thread| histogram(thread).snapshot());
         let mut total = snapshots.next().expect("there are threads");
@@ -247,7 +247,7 @@ impl Threads {
 
     /// The durations of a method's calls, if they are measured.
     pub(super) fn handling(&self, method: usize) -> Option<HistogramSnapshot> {
-        self.threads[0].methods[method].handling.as_ref()?;
+        self.shards[0].methods[method].handling.as_ref()?;
         Some(self.histogram(|thread| {
             thread.methods[method]
                 .handling
@@ -257,15 +257,15 @@ impl Threads {
     }
 
     /// The clients that cost the most, and for how long that was counted; `now` counts from the start.
-    pub(super) fn largest_clients(&self, now: Duration) -> (Vec<(Arc<Client>, Cost)>, Duration) {
-        let costs = self.used().iter().map(|thread| &*thread.costs);
-        clients::largest(costs, now)
+    pub(super) fn top_clients(&self, now: Duration) -> (Vec<(Arc<Client>, Cost)>, Duration) {
+        let costs = self.assigned().iter().map(|thread| &*thread.costs);
+        clients::top_clients(costs, now)
     }
 
     /// Requests by client version and kind.
     pub(super) fn client_requests(&self) -> BTreeMap<(String, &'static str), u64> {
         let mut total = BTreeMap::new();
-        for thread in self.used() {
+        for thread in self.assigned() {
             let requests = thread
                 .client_requests
                 .lock()
@@ -283,21 +283,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_of_several_threads_add_up() {
-        let threads = Threads::new(false);
+    fn shards_of_all_threads_are_summed() {
+        let threads = ThreadShards::new(false);
         std::thread::scope(|scope| {
             for _ in 0..2 * THREADS_MAX {
                 scope.spawn(|| {
                     threads
-                        .mine()
+                        .current()
                         .method_at("/etcdserverpb.KV/Put")
                         .unwrap()
                         .started
                         .increment();
                     threads
-                        .mine()
+                        .current()
                         .request_done("Put", true, Duration::from_millis(3));
-                    threads.mine().client_request(Some("3.7"), "unary");
+                    threads.current().client_request(Some("3.7"), "unary");
                 });
             }
         });
@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_cannot_fill_the_memory_with_versions() {
+    fn client_version_cardinality_is_bounded() {
         let thread = ThreadMetrics::new(false);
         for version in 0..1000 {
             thread.client_request(Some(&version.to_string()), "unary");

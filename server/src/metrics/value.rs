@@ -84,8 +84,8 @@ impl Histogram {
 
     /// Notes a value in observed units.
     pub fn observe_units(&self, units: u64) {
-        let shown = units as f64 * self.buckets.unit;
-        let bucket = self.buckets.bounds.partition_point(|bound| *bound < shown);
+        let scaled = units as f64 * self.buckets.unit;
+        let bucket = self.buckets.bounds.partition_point(|bound| *bound < scaled);
         self.counts[bucket].fetch_add(1, Ordering::Relaxed);
         self.sum.fetch_add(units, Ordering::Relaxed);
     }
@@ -140,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_on_a_bound_belongs_below_it() {
+    fn bucket_upper_bounds_are_inclusive() {
         let histogram = Histogram::new(Buckets {
             bounds: &[0.001, 0.002],
             unit: 1e-9,

@@ -106,7 +106,7 @@ const LEASE_TTLS: Buckets = Buckets {
 };
 
 /// How many at once.
-const BATCHES: Buckets = Buckets {
+const BATCH_SIZES: Buckets = Buckets {
     bounds: &[
         1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 512.0, 1024.0, 2048.0, 4096.0,
     ],
@@ -121,7 +121,7 @@ pub struct WorkMetrics {
     /// Requests that took longer than they should to be applied.
     pub slow_applies: Counter,
     /// When the compaction that is under way was begun.
-    compaction_began: Mutex<Option<Instant>>,
+    compaction_started_at: Mutex<Option<Instant>>,
     /// How long compactions took.
     pub compaction: Histogram,
     /// When the last one ended, in seconds since 1970.
@@ -166,11 +166,11 @@ impl Default for WorkMetrics {
             counts: Mutex::default(),
             applied: OPERATIONS.iter().map(pair).collect(),
             slow_applies: Counter::default(),
-            compaction_began: Mutex::default(),
+            compaction_started_at: Mutex::default(),
             compaction: Histogram::new(FROM_100_MS_IN_MS),
             compaction_ended: Gauge::default(),
-            consensus_batch: Histogram::new(BATCHES),
-            wal_batch: Histogram::new(BATCHES),
+            consensus_batch: Histogram::new(BATCH_SIZES),
+            wal_batch: Histogram::new(BATCH_SIZES),
             wal_bytes: Counter::default(),
             defragmentation: Histogram::new(FROM_100_MS_TO_410_S),
             defragmentation_blocking: Histogram::new(FROM_100_MS_TO_410_S),
@@ -208,13 +208,13 @@ impl WorkMetrics {
     }
 
     /// Notes a request that was applied, and whether that took longer than `slow`.
-    pub fn request_applied(&self, applied: &Applied, slow: Duration) {
+    pub fn request_applied(&self, applied: &Applied, slow_threshold: Duration) {
         let index = OPERATIONS
             .iter()
             .position(|known| *known == applied.operation);
         let index = index.expect("operations are named by the table");
         self.applied[index][usize::from(applied.succeeded)].observe(applied.took);
-        if applied.took > slow {
+        if applied.took > slow_threshold {
             self.slow_applies.increment();
         }
     }
@@ -224,7 +224,7 @@ impl WorkMetrics {
         self.defragmenting.add(1);
         Defragmenting {
             work: self,
-            began: Instant::now(),
+            started_at: Instant::now(),
         }
     }
 
@@ -268,22 +268,22 @@ impl WorkMetrics {
 
     /// Compactions that overlap are timed as one.
     fn time_compaction(&self, before: &Counts, now: &Counts) -> Option<Duration> {
-        let mut began = self
-            .compaction_began
+        let mut started_at = self
+            .compaction_started_at
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        if !before.is_compacting && began.is_none() {
-            *began = Some(Instant::now());
+        if !before.is_compacting && started_at.is_none() {
+            *started_at = Some(Instant::now());
         }
         if now.is_compacting {
             return None;
         }
-        let took = began.take()?.elapsed();
-        self.compaction.observe(took);
+        let duration = started_at.take()?.elapsed();
+        self.compaction.observe(duration);
         let since = SystemTime::now().duration_since(UNIX_EPOCH);
         self.compaction_ended
             .set(since.map_or(0, |since| since.as_secs() as i64));
-        Some(took)
+        Some(duration)
     }
 }
 
@@ -291,13 +291,13 @@ impl WorkMetrics {
 #[derive(Debug)]
 pub struct Defragmenting<'a> {
     work: &'a WorkMetrics,
-    began: Instant,
+    started_at: Instant,
 }
 
 impl Defragmenting<'_> {
     /// It came to its end.
     pub fn done(self) {
-        self.work.defragmentation.observe(self.began.elapsed());
+        self.work.defragmentation.observe(self.started_at.elapsed());
         self.work.defragmentation_blocking.observe(Duration::ZERO);
     }
 }
@@ -327,7 +327,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_compaction_is_timed_from_its_first_slice_to_its_last() {
+    fn compaction_is_timed_from_start_to_completion() {
         let work = WorkMetrics::default();
         let counts = |compactions, is_compacting| Counts {
             compactions,
@@ -348,34 +348,37 @@ mod tests {
     }
 
     #[test]
-    fn what_takes_long_to_apply_is_counted_as_slow() {
+    fn apply_above_the_threshold_is_counted_as_slow() {
         let work = WorkMetrics::default();
-        let put = |took| Applied {
+        let put = |duration| Applied {
             operation: "Put",
             succeeded: true,
-            took,
+            took: duration,
         };
-        let slow = Duration::from_millis(100);
-        work.request_applied(&put(slow), slow);
-        work.request_applied(&put(slow + Duration::from_millis(1)), slow);
+        let slow_threshold = Duration::from_millis(100);
+        work.request_applied(&put(slow_threshold), slow_threshold);
+        work.request_applied(
+            &put(slow_threshold + Duration::from_millis(1)),
+            slow_threshold,
+        );
         assert_eq!(work.apply_duration(0, true).count(), 2);
         assert_eq!(work.slow_applies.value(), 1);
     }
 
     #[test]
-    fn a_defragmentation_that_is_given_up_is_under_way_no_longer() {
+    fn canceled_defragmentation_is_not_counted_as_in_progress() {
         let work = WorkMetrics::default();
         let defragmenting = work.defragment();
         assert_eq!(work.defragmentations().1, 1);
         drop(defragmenting);
         work.defragment().done();
-        let (durations, under_way) = work.defragmentations();
-        assert_eq!((durations.count(), under_way), (1, 0));
+        let (durations, in_progress) = work.defragmentations();
+        assert_eq!((durations.count(), in_progress), (1, 0));
         assert_eq!(work.defragmentations_blocking().count(), 1);
     }
 
     #[test]
-    fn reasons_do_not_fill_the_memory() {
+    fn promotion_failure_cardinality_is_bounded() {
         let work = WorkMetrics::default();
         for reason in 0..1000 {
             work.promotion_refused(&reason.to_string());

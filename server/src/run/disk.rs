@@ -22,15 +22,15 @@ use crate::vitals::Activity;
 
 #[cfg(not(madsim))]
 pub(super) fn open_disk(config: &Config, activity: Activity) -> Result<MmapDisk, StartError> {
-    let refused = |error: DiskError| StartError::DataDirectory {
+    let to_start_error = |error: DiskError| StartError::DataDirectory {
         path: config.data_dir.clone(),
         error: match error.kind {
             DiskErrorKind::Locked => format!("already in use by another process ({error})"),
             _ => error.to_string(),
         },
     };
-    let disk = MmapDisk::open(&config.data_dir).map_err(refused)?;
-    let mut disk = disk.noting(activity);
+    let disk = MmapDisk::open(&config.data_dir).map_err(to_start_error)?;
+    let mut disk = disk.with_activity(activity);
     if config.unsafe_no_fsync {
         warn!(
             "fsync is disabled (--unsafe-no-fsync): a power loss can lose acknowledged writes or \
@@ -39,10 +39,10 @@ pub(super) fn open_disk(config: &Config, activity: Activity) -> Result<MmapDisk,
         disk = disk.without_syncs();
     }
     // First, because leftovers may be what keeps the disk full.
-    checkpoint::remove_temporary_files(&mut disk).map_err(refused)?;
-    replica::prepare(&mut disk).map_err(refused)?;
+    checkpoint::remove_temporary_files(&mut disk).map_err(to_start_error)?;
+    replica::prepare(&mut disk).map_err(to_start_error)?;
     if let Some(path) = &config.dedicated_wal_dir {
-        let options = log_options(config, Tuning::default())?;
+        let options = wal_options(config, Tuning::default())?;
         open_wal_directory(&mut disk, &options).map_err(|error| StartError::DataDirectory {
             path: config.data_dir.clone(),
             error: format!("--wal-dir {}: {error}", path.display()),
@@ -114,7 +114,7 @@ fn is_freshly_restored(default: &Path, dedicated: &Path) -> bool {
 }
 
 /// The log lies in the data directory unless `--wal-dir` says otherwise.
-pub(super) fn log_options(config: &Config, tuning: Tuning) -> Result<wal::Options, StartError> {
+pub(super) fn wal_options(config: &Config, tuning: Tuning) -> Result<wal::Options, StartError> {
     let Some(directory) = &config.dedicated_wal_dir else {
         return Ok(wal::Options {
             segment_bytes: tuning.segment_bytes,

@@ -82,12 +82,12 @@ async fn add_client(
     if cfg!(madsim) && is_secure {
         return Err(StartError::NotOffered(url.to_string()));
     }
-    let known = clients
+    let existing = clients
         .iter_mut()
-        .find(|known| known.traffic == traffic && known.url.address() == url.address());
-    if let Some(known) = known {
-        known.is_secure |= is_secure;
-        known.is_plain |= !is_secure;
+        .find(|existing| existing.traffic == traffic && existing.url.address() == url.address());
+    if let Some(existing) = existing {
+        existing.is_secure |= is_secure;
+        existing.is_plain |= !is_secure;
         return Ok(());
     }
     clients.push(ClientListener {

@@ -7,12 +7,12 @@
 //!
 //! The main thread accepts connections and waits for signals; everything else has a thread of its own.
 
+mod acceptors;
 mod descriptors;
 mod disk;
-mod doors;
 mod listeners;
 #[cfg(not(madsim))]
-mod reception;
+mod startup_server;
 
 use std::sync::Arc;
 
@@ -22,19 +22,19 @@ use quorate_net::rt::JoinSet;
 use tokio::sync::mpsc;
 use tracing::warn;
 
-use self::disk::log_options;
-use self::doors::Doors;
+use self::acceptors::Acceptors;
+use self::disk::wal_options;
 use self::listeners::Listeners;
 #[cfg(not(madsim))]
-use self::reception::Reception;
+use self::startup_server::StartupServer;
 use crate::bootstrap::{self, BootstrapError};
-use crate::comparison;
 use crate::config::Config;
+use crate::corruption_check;
 use crate::host::SharedDisk;
 use crate::io::{IoThread, Traffic};
 use crate::log::lines;
 pub use crate::member::Tuning;
-use crate::member::{Launch, Member, PeerSide};
+use crate::member::{LaunchContext, Member, PeerNetwork};
 #[cfg(not(madsim))]
 use crate::memory::monitor;
 use crate::peer_security;
@@ -63,7 +63,7 @@ pub fn run(config: &Config, arguments: &[String]) -> Result<(), StartError> {
         Watchdog::start(&vitals, certificates::files(config))?;
         vitals.start.enter(Phase::Directory);
         let disk = disk::open_disk(config, vitals.start.activity.clone())?;
-        let launch = Launch {
+        let launch = LaunchContext {
             config,
             arguments,
             vitals,
@@ -79,7 +79,7 @@ where
     D: quorate_core::disk::Disk + Clone + 'static,
 {
     let listeners = Listeners::bind(&config).await?;
-    let launch = Launch {
+    let launch = LaunchContext {
         config: &config,
         arguments: &[],
         vitals: Arc::default(),
@@ -88,7 +88,7 @@ where
 }
 
 async fn run_on<D: SharedDisk>(
-    launch: Launch<'_>,
+    launch: LaunchContext<'_>,
     tuning: Tuning,
     disk: D,
     listeners: Listeners,
@@ -96,21 +96,21 @@ async fn run_on<D: SharedDisk>(
     let config = launch.config;
     let start = &launch.vitals.start;
     let mut signals = Signals::listen()?;
-    let log = log_options(config, tuning)?;
+    let wal_settings = wal_options(config, tuning)?;
     #[cfg(not(madsim))]
     let security = client_security::open(config).map_err(StartError::ClientSecurity)?;
     #[cfg(not(madsim))]
-    let reception = Reception::open(
+    let startup_server = StartupServer::open(
         &listeners.clients,
         &listeners.metrics_limit,
         security.as_ref(),
         &launch.vitals,
     )?;
-    let initialized = wal::exists(&disk, &log).map_err(BootstrapError::from)?;
+    let initialized = wal::exists(&disk, &wal_settings).map_err(BootstrapError::from)?;
     lines::data_directory(config, initialized);
     #[cfg(not(madsim))]
-    let named = tokio::select! {
-        named = bootstrap::unless_named(config), if !initialized => named?,
+    let resolved = tokio::select! {
+        resolved = bootstrap::discover_by_srv(config), if !initialized => resolved?,
         name = signals.next(), if !initialized => {
             lines::received_signal(name);
             return Ok(());
@@ -118,11 +118,11 @@ async fn run_on<D: SharedDisk>(
         else => None,
     };
     #[cfg(not(madsim))]
-    let config = named.as_ref().unwrap_or(config);
+    let config = resolved.as_ref().unwrap_or(config);
     let wire = peer_security::wire(config)?;
     lines::starting(config, initialized);
     let beginning = tokio::select! {
-        begun = bootstrap::begin(config, &wire, disk.clone(), log, start) => begun?,
+        bootstrapped = bootstrap::open_or_create(config, &wire, disk.clone(), wal_settings, start) => bootstrapped?,
         // The other first members may never come.
         name = signals.next() => {
             lines::received_signal(name);
@@ -133,53 +133,54 @@ async fn run_on<D: SharedDisk>(
     lines::starting_member(metadata.member, metadata.cluster);
     if initialized && config.gates.enabled("InitialCorruptCheck") {
         start.enter(Phase::Others);
-        let checked = comparison::at_start(config, &wire, metadata, &beginning.recovered).await;
+        let checked =
+            corruption_check::initial_check(config, &wire, metadata, &beginning.recovered).await;
         checked.map_err(StartError::Inconsistent)?;
     }
 
-    let (ended, mut ends) = mpsc::unbounded_channel();
+    let (stop_sender, mut stop_receiver) = mpsc::unbounded_channel();
     start.enter(Phase::Cluster);
     let member = Member::start(
-        &Launch {
+        &LaunchContext {
             config,
             ..launch.clone()
         },
         tuning,
         disk,
         beginning,
-        PeerSide {
+        PeerNetwork {
             wire,
             listeners: listeners.peers,
             connections_max: listeners.peer_connections_max,
         },
-        &ended,
+        &stop_sender,
     )?;
     #[cfg(not(madsim))]
     monitor::start(&member.event_loop, &config.data_dir)?;
     let serving = async {
-        let entries = member.io.iter().map(IoThread::entry).collect();
+        let io_threads = member.io.iter().map(IoThread::entry).collect();
         #[cfg(not(madsim))]
-        let doors = Doors::new(entries, security)?;
+        let acceptor_set = Acceptors::new(io_threads, security)?;
         #[cfg(madsim)]
-        let doors = Doors::new(entries)?;
+        let acceptor_set = Acceptors::new(io_threads)?;
         let (metrics, clients) = listeners
             .clients
             .into_iter()
             .partition(|listener| listener.traffic == Traffic::Metrics);
         let mut acceptors = JoinSet::new();
         #[cfg(not(madsim))]
-        if let Some(reception) = reception {
-            reception.close().await;
+        if let Some(startup_server) = startup_server {
+            startup_server.close().await;
         }
         // Whether the member lives does not depend on others.
-        doors.open(metrics, &listeners.metrics_limit, &mut acceptors)?;
-        published(member.event_loop.state()).await;
+        acceptor_set.start_accepting(metrics, &listeners.metrics_limit, &mut acceptors)?;
+        wait_until_published(member.event_loop.state()).await;
         lines::published(metadata.member, metadata.cluster, config);
         lines::ready_to_serve_client_requests();
-        doors.open(clients, &listeners.client_limit, &mut acceptors)?;
+        acceptor_set.start_accepting(clients, &listeners.client_limit, &mut acceptors)?;
         lines::now_serving(metadata.member, config);
         start.end();
-        lines::started(&start.phases_took());
+        lines::started(&start.phase_durations());
         #[cfg(not(madsim))]
         quorate_daemon::notify::ready();
         // They never end by themselves.
@@ -187,7 +188,7 @@ async fn run_on<D: SharedDisk>(
         Ok::<_, StartError>(())
     };
     let mut failure = None;
-    let asked = tokio::select! {
+    let is_signaled = tokio::select! {
         served = serving => {
             served?;
             false
@@ -196,21 +197,21 @@ async fn run_on<D: SharedDisk>(
             lines::received_signal(name);
             true
         }
-        reason = ends.recv() => {
+        reason = stop_receiver.recv() => {
             let reason = reason.unwrap_or_default();
             warn!(reason, "the member has stopped");
             failure = (reason != REMOVED).then_some(StartError::Stopped(reason));
             false
         }
     };
-    signals.end_hard();
+    signals.arm_forced_exit();
     lines::closing(config);
     #[cfg(not(madsim))]
     let mut member = member;
-    if asked {
+    if is_signaled {
         #[cfg(not(madsim))]
         member.flush_backup().await;
-        shutdown::take_leave(&member.event_loop).await;
+        shutdown::prepare_to_stop(&member.event_loop).await;
     }
     #[cfg(not(madsim))]
     let state = Arc::clone(member.event_loop.state());
@@ -224,7 +225,7 @@ async fn run_on<D: SharedDisk>(
 }
 
 /// Waits until the cluster knows this member's name and client URLs.
-async fn published(state: &Arc<ServerState>) {
+async fn wait_until_published(state: &Arc<ServerState>) {
     let mut status = state.watch_status();
     let known = status.wait_for(|status| status.is_published).await;
     known.expect("the state lives as long as this borrow");

@@ -39,25 +39,26 @@ pub(super) fn requires_leader(headers: &HeaderMap) -> bool {
 }
 
 /// Gives the refusal of a message over the receive limit the code and text that etcd's clients know.
-pub(super) fn reword_too_large(response: &mut Response<Body>) {
+pub(super) fn rewrite_too_large_error(response: &mut Response<Body>) {
     let headers = response.headers_mut();
     let Some(code) = metadata::find(headers, "grpc-status") else {
         return;
     };
-    let said = headers.get("grpc-message");
-    let message = if code == "11" {
-        said.and_then(too_large_numbers).map(|(found, limit)| {
+    let original = headers.get("grpc-message");
+    let message =
+        if code == "11" {
+            original.and_then(parse_size_and_limit).map(|(found, limit)| {
             format!("grpc:%20received%20message%20larger%20than%20max%20({found}%20vs.%20{limit})")
         })
-    } else if code == "8" {
-        said.and_then(unpacked_limit).map(|limit| {
+        } else if code == "8" {
+            original.and_then(parse_decompression_limit).map(|limit| {
             format!(
                 "grpc:%20received%20message%20after%20decompression%20larger%20than%20max%20{limit}"
             )
         })
-    } else {
-        None
-    };
+        } else {
+            None
+        };
     let Some(message) = message else {
         return;
     };
@@ -69,7 +70,7 @@ pub(super) fn reword_too_large(response: &mut Response<Body>) {
 }
 
 /// The size found and the limit, from tonic's text.
-fn too_large_numbers(message: &HeaderValue) -> Option<(u64, u64)> {
+fn parse_size_and_limit(message: &HeaderValue) -> Option<(u64, u64)> {
     let text = message.to_str().ok()?;
     let text =
         text.strip_prefix("Error,%20decoded%20message%20length%20too%20large:%20found%20")?;
@@ -83,7 +84,7 @@ fn too_large_numbers(message: &HeaderValue) -> Option<(u64, u64)> {
 }
 
 /// The limit that a compressed message exceeds once it is unpacked, from tonic's text.
-fn unpacked_limit(message: &HeaderValue) -> Option<u64> {
+fn parse_decompression_limit(message: &HeaderValue) -> Option<u64> {
     let text = message.to_str().ok()?;
     let text = text.strip_prefix("Error%20decompressing:%20size%20limit,%20of%20")?;
     text.split_once("%20bytes")?.0.parse().ok()
@@ -94,10 +95,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn too_large_messages_get_etcds_words() {
+    fn oversized_message_error_matches_etcd() {
         let text = "Error, decoded message length too large: found 2097153 bytes, the limit is: 2097152 bytes";
         let mut response = tonic::Status::out_of_range(text).into_http::<Body>();
-        reword_too_large(&mut response);
+        rewrite_too_large_error(&mut response);
         let status = tonic::Status::from_header_map(response.headers()).expect("it is a status");
         assert_eq!(status.code(), tonic::Code::ResourceExhausted);
         assert_eq!(
@@ -107,11 +108,11 @@ mod tests {
     }
 
     #[test]
-    fn other_refusals_keep_their_words() {
+    fn other_errors_are_unchanged() {
         let mut response =
             tonic::Status::out_of_range("etcdserver: mvcc: required revision has been compacted")
                 .into_http::<Body>();
-        reword_too_large(&mut response);
+        rewrite_too_large_error(&mut response);
         let status = tonic::Status::from_header_map(response.headers()).expect("it is a status");
         assert_eq!(status.code(), tonic::Code::OutOfRange);
         assert_eq!(

@@ -22,54 +22,56 @@ pub(crate) struct Auth {
 
 impl Auth {
     /// Proposes what is asked for.
-    async fn ask<M>(
+    async fn propose_request<M>(
         &self,
         request: Request<M>,
         fill: impl FnOnce(&mut pb::InternalRaftRequest, M),
     ) -> Result<Answer, Status> {
-        let caller = Caller::of(&self.event_loop, &request);
+        let caller = Caller::from_request(&self.event_loop, &request);
         let message = request.into_inner();
         propose(&caller, |internal| fill(internal, message)).await
     }
 
     /// The same for a change, whose answer is a header.
-    async fn change<M>(
+    async fn propose_change<M>(
         &self,
         request: Request<M>,
         fill: impl FnOnce(&mut pb::InternalRaftRequest, M),
     ) -> Result<Option<pb::ResponseHeader>, Status> {
-        match self.ask(request, fill).await? {
-            Answer::AuthChanged(header) => Ok(self.filled(Some(header))),
+        match self.propose_request(request, fill).await? {
+            Answer::AuthChanged(header) => Ok(self.fill_header(Some(header))),
             _ => Err(mismatch()),
         }
     }
 
     /// Takes back what would outlast a grant. It is an entry of its own, since every member of the cluster, be it etcd,
     /// must make the same of each; in between the role has neither.
-    async fn withdraw_outlasting(
+    async fn revoke_shadowed_permission(
         &self,
         request: &Request<pb::AuthRoleGrantPermissionRequest>,
     ) -> Result<(), Status> {
         read_index(&self.event_loop).await?;
-        let asked = request.get_ref();
+        let message = request.get_ref();
         let rules = self.event_loop.state().guard.rules.rules();
-        let granted = asked.perm.as_ref();
-        let Some(granted) = granted.filter(|granted| rules.outlasts(&asked.name, granted)) else {
+        let granted = message.perm.as_ref();
+        let Some(granted) =
+            granted.filter(|granted| rules.grant_leaves_stale_permission(&message.name, granted))
+        else {
             return Ok(());
         };
         let revoke = pb::AuthRoleRevokePermissionRequest {
-            role: asked.name.clone(),
+            role: message.name.clone(),
             key: granted.key.clone(),
             range_end: granted.range_end.clone(),
         };
         let fill = |internal: &mut pb::InternalRaftRequest| {
             internal.auth_role_revoke_permission = Some(revoke);
         };
-        let caller = Caller::of(&self.event_loop, request);
+        let caller = Caller::from_request(&self.event_loop, request);
         propose(&caller, fill).await.map(drop)
     }
 
-    fn filled(&self, mut header: Option<pb::ResponseHeader>) -> Option<pb::ResponseHeader> {
+    fn fill_header(&self, mut header: Option<pb::ResponseHeader>) -> Option<pb::ResponseHeader> {
         self.event_loop.state().fill(&mut header);
         header
     }
@@ -86,14 +88,14 @@ impl auth_server::Auth for Auth {
         let login = request.into_inner();
         read_index(&self.event_loop).await?;
         let state = self.event_loop.state();
-        let guard = &state.guard;
+        let authenticator = &state.guard;
         loop {
-            let rules = guard.rules.rules();
-            let checked = guard
+            let rules = authenticator.rules.rules();
+            let checked = authenticator
                 .passwords
                 .check(&rules, &login.name, &login.password)
                 .await;
-            let who = checked.map_err(|error| {
+            let identity = checked.map_err(|error| {
                 if error != RequestError::AuthNotEnabled {
                     warn!(user = %login.name, error = %error, "invalid authentication was requested");
                 }
@@ -101,27 +103,28 @@ impl auth_server::Auth for Auth {
             })?;
             let authenticate = pb::InternalAuthenticateRequest {
                 name: login.name.clone(),
-                simple_token: guard.token_prefix(),
+                simple_token: authenticator.token_prefix(),
                 ..pb::InternalAuthenticateRequest::default()
             };
             let fill =
                 |internal: &mut pb::InternalRaftRequest| internal.authenticate = Some(authenticate);
             let Answer::Authenticate(response) =
-                propose(&Caller::nobody(&self.event_loop), fill).await?
+                propose(&Caller::internal(&self.event_loop), fill).await?
             else {
                 return Err(mismatch());
             };
-            if guard.rules.rules().revision() != who.revision {
+            if authenticator.rules.rules().revision() != identity.revision {
                 info!("revision when password checked became stale; retrying");
                 continue;
             }
-            let token = guard
-                .issue(response.token, &who)
-                .map_err(|error| match error {
-                    IssueError::NoTokens => status(&RequestError::AuthFailed),
-                    error => status(&RequestError::Other(error.to_string().into())),
-                })?;
-            let header = self.filled(response.header);
+            let token =
+                authenticator
+                    .issue(response.token, &identity)
+                    .map_err(|error| match error {
+                        IssueError::NoTokens => status(&RequestError::AuthFailed),
+                        error => status(&RequestError::Other(error.to_string().into())),
+                    })?;
+            let header = self.fill_header(response.header);
             return Ok(Response::new(pb::AuthenticateResponse { header, token }));
         }
     }
@@ -131,8 +134,8 @@ impl auth_server::Auth for Auth {
         &self,
         mut request: Request<pb::AuthUserAddRequest>,
     ) -> Result<Response<pb::AuthUserAddResponse>, Status> {
-        Caller::of(&self.event_loop, &request)
-            .may(Rpc::UserAdd)
+        Caller::from_request(&self.event_loop, &request)
+            .authorize(Rpc::UserAdd)
             .await?;
         let add = request.get_mut();
         let password = std::mem::take(&mut add.password);
@@ -141,7 +144,7 @@ impl auth_server::Auth for Auth {
             add.hashed_password = hashed.map_err(|error| status(&error))?;
         }
         let fill = |internal: &mut pb::InternalRaftRequest, add| internal.auth_user_add = Some(add);
-        let header = self.change(request, fill).await?;
+        let header = self.propose_change(request, fill).await?;
         Ok(Response::new(pb::AuthUserAddResponse { header }))
     }
 
@@ -149,8 +152,8 @@ impl auth_server::Auth for Auth {
         &self,
         mut request: Request<pb::AuthUserChangePasswordRequest>,
     ) -> Result<Response<pb::AuthUserChangePasswordResponse>, Status> {
-        Caller::of(&self.event_loop, &request)
-            .may(Rpc::UserChangePassword)
+        Caller::from_request(&self.event_loop, &request)
+            .authorize(Rpc::UserChangePassword)
             .await?;
         let change_password = request.get_mut();
         let password = std::mem::take(&mut change_password.password);
@@ -161,7 +164,7 @@ impl auth_server::Auth for Auth {
         let fill = |internal: &mut pb::InternalRaftRequest, change| {
             internal.auth_user_change_password = Some(change);
         };
-        let header = self.change(request, fill).await?;
+        let header = self.propose_change(request, fill).await?;
         Ok(Response::new(pb::AuthUserChangePasswordResponse { header }))
     }
 
@@ -170,8 +173,8 @@ impl auth_server::Auth for Auth {
         request: Request<pb::AuthEnableRequest>,
     ) -> Result<Response<pb::AuthEnableResponse>, Status> {
         let header = self
-            .change(request, |internal, asked| {
-                internal.auth_enable = Some(asked)
+            .propose_change(request, |internal, message| {
+                internal.auth_enable = Some(message)
             })
             .await?;
         Ok(Response::new(pb::AuthEnableResponse { header }))
@@ -182,8 +185,8 @@ impl auth_server::Auth for Auth {
         request: Request<pb::AuthDisableRequest>,
     ) -> Result<Response<pb::AuthDisableResponse>, Status> {
         let header = self
-            .change(request, |internal, asked| {
-                internal.auth_disable = Some(asked)
+            .propose_change(request, |internal, message| {
+                internal.auth_disable = Some(message)
             })
             .await?;
         Ok(Response::new(pb::AuthDisableResponse { header }))
@@ -194,8 +197,8 @@ impl auth_server::Auth for Auth {
         request: Request<pb::AuthUserDeleteRequest>,
     ) -> Result<Response<pb::AuthUserDeleteResponse>, Status> {
         let header = self
-            .change(request, |internal, asked| {
-                internal.auth_user_delete = Some(asked)
+            .propose_change(request, |internal, message| {
+                internal.auth_user_delete = Some(message)
             })
             .await?;
         Ok(Response::new(pb::AuthUserDeleteResponse { header }))
@@ -206,8 +209,8 @@ impl auth_server::Auth for Auth {
         request: Request<pb::AuthUserGrantRoleRequest>,
     ) -> Result<Response<pb::AuthUserGrantRoleResponse>, Status> {
         let header = self
-            .change(request, |internal, asked| {
-                internal.auth_user_grant_role = Some(asked)
+            .propose_change(request, |internal, message| {
+                internal.auth_user_grant_role = Some(message)
             })
             .await?;
         Ok(Response::new(pb::AuthUserGrantRoleResponse { header }))
@@ -218,8 +221,8 @@ impl auth_server::Auth for Auth {
         request: Request<pb::AuthUserRevokeRoleRequest>,
     ) -> Result<Response<pb::AuthUserRevokeRoleResponse>, Status> {
         let header = self
-            .change(request, |internal, asked| {
-                internal.auth_user_revoke_role = Some(asked)
+            .propose_change(request, |internal, message| {
+                internal.auth_user_revoke_role = Some(message)
             })
             .await?;
         Ok(Response::new(pb::AuthUserRevokeRoleResponse { header }))
@@ -230,8 +233,8 @@ impl auth_server::Auth for Auth {
         request: Request<pb::AuthRoleAddRequest>,
     ) -> Result<Response<pb::AuthRoleAddResponse>, Status> {
         let header = self
-            .change(request, |internal, asked| {
-                internal.auth_role_add = Some(asked)
+            .propose_change(request, |internal, message| {
+                internal.auth_role_add = Some(message)
             })
             .await?;
         Ok(Response::new(pb::AuthRoleAddResponse { header }))
@@ -242,8 +245,8 @@ impl auth_server::Auth for Auth {
         request: Request<pb::AuthRoleDeleteRequest>,
     ) -> Result<Response<pb::AuthRoleDeleteResponse>, Status> {
         let header = self
-            .change(request, |internal, asked| {
-                internal.auth_role_delete = Some(asked)
+            .propose_change(request, |internal, message| {
+                internal.auth_role_delete = Some(message)
             })
             .await?;
         Ok(Response::new(pb::AuthRoleDeleteResponse { header }))
@@ -253,10 +256,10 @@ impl auth_server::Auth for Auth {
         &self,
         request: Request<pb::AuthRoleGrantPermissionRequest>,
     ) -> Result<Response<pb::AuthRoleGrantPermissionResponse>, Status> {
-        self.withdraw_outlasting(&request).await?;
+        self.revoke_shadowed_permission(&request).await?;
         let header = self
-            .change(request, |internal, asked| {
-                internal.auth_role_grant_permission = Some(asked)
+            .propose_change(request, |internal, message| {
+                internal.auth_role_grant_permission = Some(message)
             })
             .await?;
         Ok(Response::new(pb::AuthRoleGrantPermissionResponse {
@@ -269,8 +272,8 @@ impl auth_server::Auth for Auth {
         request: Request<pb::AuthRoleRevokePermissionRequest>,
     ) -> Result<Response<pb::AuthRoleRevokePermissionResponse>, Status> {
         let header = self
-            .change(request, |internal, asked| {
-                internal.auth_role_revoke_permission = Some(asked)
+            .propose_change(request, |internal, message| {
+                internal.auth_role_revoke_permission = Some(message)
             })
             .await?;
         Ok(Response::new(pb::AuthRoleRevokePermissionResponse {
@@ -283,13 +286,13 @@ impl auth_server::Auth for Auth {
         request: Request<pb::AuthStatusRequest>,
     ) -> Result<Response<pb::AuthStatusResponse>, Status> {
         match self
-            .ask(request, |internal, asked| {
-                internal.auth_status = Some(asked)
+            .propose_request(request, |internal, message| {
+                internal.auth_status = Some(message)
             })
             .await?
         {
             Answer::AuthStatus(response) => {
-                let header = self.filled(response.header);
+                let header = self.fill_header(response.header);
                 Ok(Response::new(pb::AuthStatusResponse { header, ..response }))
             }
             _ => Err(mismatch()),
@@ -301,13 +304,13 @@ impl auth_server::Auth for Auth {
         request: Request<pb::AuthUserGetRequest>,
     ) -> Result<Response<pb::AuthUserGetResponse>, Status> {
         match self
-            .ask(request, |internal, asked| {
-                internal.auth_user_get = Some(asked)
+            .propose_request(request, |internal, message| {
+                internal.auth_user_get = Some(message)
             })
             .await?
         {
             Answer::UserGet(response) => {
-                let header = self.filled(response.header);
+                let header = self.fill_header(response.header);
                 Ok(Response::new(pb::AuthUserGetResponse {
                     header,
                     ..response
@@ -322,13 +325,13 @@ impl auth_server::Auth for Auth {
         request: Request<pb::AuthUserListRequest>,
     ) -> Result<Response<pb::AuthUserListResponse>, Status> {
         match self
-            .ask(request, |internal, asked| {
-                internal.auth_user_list = Some(asked)
+            .propose_request(request, |internal, message| {
+                internal.auth_user_list = Some(message)
             })
             .await?
         {
             Answer::UserList(response) => {
-                let header = self.filled(response.header);
+                let header = self.fill_header(response.header);
                 Ok(Response::new(pb::AuthUserListResponse {
                     header,
                     ..response
@@ -343,13 +346,13 @@ impl auth_server::Auth for Auth {
         request: Request<pb::AuthRoleGetRequest>,
     ) -> Result<Response<pb::AuthRoleGetResponse>, Status> {
         match self
-            .ask(request, |internal, asked| {
-                internal.auth_role_get = Some(asked)
+            .propose_request(request, |internal, message| {
+                internal.auth_role_get = Some(message)
             })
             .await?
         {
             Answer::RoleGet(response) => {
-                let header = self.filled(response.header);
+                let header = self.fill_header(response.header);
                 Ok(Response::new(pb::AuthRoleGetResponse {
                     header,
                     ..response
@@ -364,13 +367,13 @@ impl auth_server::Auth for Auth {
         request: Request<pb::AuthRoleListRequest>,
     ) -> Result<Response<pb::AuthRoleListResponse>, Status> {
         match self
-            .ask(request, |internal, asked| {
-                internal.auth_role_list = Some(asked)
+            .propose_request(request, |internal, message| {
+                internal.auth_role_list = Some(message)
             })
             .await?
         {
             Answer::RoleList(response) => {
-                let header = self.filled(response.header);
+                let header = self.fill_header(response.header);
                 Ok(Response::new(pb::AuthRoleListResponse {
                     header,
                     ..response

@@ -15,8 +15,8 @@ use quorate_net::grpc::metadata;
 use tonic::{Request, Status};
 
 use super::{mismatch, status};
-use crate::auth::Told;
-use crate::clients;
+use crate::accounting;
+use crate::auth::TokenLookup;
 use crate::event_loop::EventLoop;
 use crate::rpc::{Access, Rpc};
 use crate::state::ServerState;
@@ -46,14 +46,14 @@ pub(super) struct Caller {
 /// A read that was allowed at this auth revision; 0 if auth was off.
 #[derive(Clone, Copy, Debug)]
 #[must_use = "a read is over when the rules are still those that allowed it"]
-pub(super) struct Permit {
+pub(super) struct ReadPermit {
     revision: u64,
 }
 
 impl Caller {
     /// The one that made this call.
-    pub(super) fn of<T>(event_loop: &EventLoop, request: &Request<T>) -> Self {
-        Self::of_parts(
+    pub(super) fn from_request<T>(event_loop: &EventLoop, request: &Request<T>) -> Self {
+        Self::from_parts(
             event_loop,
             request.metadata().as_ref(),
             request.extensions(),
@@ -61,7 +61,7 @@ impl Caller {
     }
 
     /// The same, of a call that the stubs have not read.
-    pub(super) fn of_parts(
+    pub(super) fn from_parts(
         event_loop: &EventLoop,
         headers: &HeaderMap,
         extensions: &Extensions,
@@ -80,7 +80,7 @@ impl Caller {
     pub(super) fn with_token(event_loop: &EventLoop, token: Option<HeaderValue>) -> Self {
         Self {
             token,
-            ..Self::nobody(event_loop)
+            ..Self::internal(event_loop)
         }
     }
 
@@ -90,7 +90,7 @@ impl Caller {
     }
 
     /// This member itself.
-    pub(super) fn nobody(event_loop: &EventLoop) -> Self {
+    pub(super) fn internal(event_loop: &EventLoop) -> Self {
         Self {
             event_loop: event_loop.clone(),
             token: None,
@@ -113,36 +113,38 @@ impl Caller {
         if !self.state().guard.rules.is_enabled() {
             return Ok(None);
         }
-        let known = self.identify().await?;
-        if let Some(who) = &known {
-            clients::name_user(&who.user);
+        let resolved = self.resolve_identity().await?;
+        if let Some(identity) = &resolved {
+            accounting::set_user(&identity.user);
         }
-        Ok(known)
+        Ok(resolved)
     }
 
     /// The same while auth is on.
-    async fn identify(&self) -> Result<Option<Identity>, RequestError> {
+    async fn resolve_identity(&self) -> Result<Option<Identity>, RequestError> {
         let state = self.state();
         let Some(token) = &self.token else {
             let revision = state.guard.rules.rules().revision();
-            let known = |user: &Arc<str>| Identity {
+            let to_identity = |user: &Arc<str>| Identity {
                 user: user.as_ref().into(),
                 revision,
             };
-            return Ok(self.certificate.as_ref().map(known));
+            return Ok(self.certificate.as_ref().map(to_identity));
         };
         let token = token.to_str().map_err(|_| RequestError::InvalidAuthToken)?;
         let token = token.strip_prefix(BEARER).unwrap_or(token);
         match state.guard.look_up(token) {
-            Told::User(who) => Ok(Some(who)),
-            Told::Invalid => Err(RequestError::InvalidAuthToken),
+            TokenLookup::User(identity) => Ok(Some(identity)),
+            TokenLookup::Invalid => Err(RequestError::InvalidAuthToken),
             // In a box: it is rare, and the future of every call would have room for its timer.
-            Told::After(index) => Box::pin(look_up_later(state, token, index)).await.map(Some),
+            TokenLookup::PendingLogin(index) => Box::pin(look_up_after_apply(state, token, index))
+                .await
+                .map(Some),
         }
     }
 
     /// Whether a call may be made at all. What it asks for is looked at when it is served or applied.
-    pub(super) async fn may(&self, call: Rpc) -> Result<(), Status> {
+    pub(super) async fn authorize(&self, call: Rpc) -> Result<(), Status> {
         match call.access() {
             Access::Anyone | Access::ByRules => Ok(()),
             Access::Users => self.require_user().await,
@@ -171,16 +173,16 @@ impl Caller {
     pub(super) async fn permit(
         &self,
         check: impl Fn(&Rules, &Identity) -> Result<(), RequestError>,
-    ) -> Result<Permit, Status> {
+    ) -> Result<ReadPermit, Status> {
         if !self.state().guard.rules.is_enabled() {
-            return Ok(Permit { revision: 0 });
+            return Ok(ReadPermit { revision: 0 });
         }
-        let who = self.identity().await.map_err(|error| status(&error))?;
-        let who = who.unwrap_or_default();
+        let identity = self.identity().await.map_err(|error| status(&error))?;
+        let identity = identity.unwrap_or_default();
         let rules = self.state().guard.rules.rules();
-        check(&rules, &who).map_err(|error| status(&error))?;
-        Ok(Permit {
-            revision: who.revision,
+        check(&rules, &identity).map_err(|error| status(&error))?;
+        Ok(ReadPermit {
+            revision: identity.revision,
         })
     }
 
@@ -189,26 +191,30 @@ impl Caller {
         &self,
         id: Option<LeaseId>,
         writes: bool,
-    ) -> Result<Permit, RequestError> {
+    ) -> Result<ReadPermit, RequestError> {
         if !self.state().guard.rules.is_enabled() {
-            return Ok(Permit { revision: 0 });
+            return Ok(ReadPermit { revision: 0 });
         }
-        let who = self.identity().await?.ok_or(RequestError::UserEmpty)?;
+        let identity = self.identity().await?.ok_or(RequestError::UserEmpty)?;
         let revision = self.state().guard.rules.rules().revision();
         match self
             .event_loop
-            .request(NodeRequest::PermitLease { who, id, writes })
+            .request(NodeRequest::PermitLease {
+                who: identity,
+                id,
+                writes,
+            })
             .await?
         {
-            Answer::Permitted => Ok(Permit { revision }),
+            Answer::Permitted => Ok(ReadPermit { revision }),
             _ => Err(RequestError::Other(mismatch().message().to_owned().into())),
         }
     }
 }
 
-impl Permit {
+impl ReadPermit {
     /// Whether the rules are still the same.
-    pub(super) fn check_again(self, state: &ServerState) -> Result<(), Status> {
+    pub(super) fn revalidate(self, state: &ServerState) -> Result<(), Status> {
         let is_same = || state.guard.rules.rules().revision() == self.revision;
         if self.revision == 0 || is_same() {
             Ok(())
@@ -220,12 +226,12 @@ impl Permit {
 
 fn certificate_name(headers: &HeaderMap, extensions: &Extensions) -> Option<Arc<str>> {
     let CertificateName(name) = extensions.get()?;
-    let is_callers = metadata::find(headers, GATEWAY_KEY).is_none();
-    is_callers.then(|| Arc::clone(name))
+    let is_direct = metadata::find(headers, GATEWAY_KEY).is_none();
+    is_direct.then(|| Arc::clone(name))
 }
 
 /// A token that another member knows already: this one has yet to apply its login. The token names the entry before.
-async fn look_up_later(
+async fn look_up_after_apply(
     state: &ServerState,
     token: &str,
     index: Index,
@@ -241,7 +247,7 @@ async fn look_up_later(
         }
     }
     match state.guard.look_up(token) {
-        Told::User(who) => Ok(who),
-        Told::After(_) | Told::Invalid => Err(RequestError::InvalidAuthToken),
+        TokenLookup::User(identity) => Ok(identity),
+        TokenLookup::PendingLogin(_) | TokenLookup::Invalid => Err(RequestError::InvalidAuthToken),
     }
 }

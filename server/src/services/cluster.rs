@@ -36,11 +36,11 @@ impl cluster_server::Cluster for Cluster {
         &self,
         request: Request<pb::MemberListRequest>,
     ) -> Result<Response<pb::MemberListResponse>, Status> {
-        let caller = Caller::of(&self.event_loop, &request);
+        let caller = Caller::from_request(&self.event_loop, &request);
         if request.into_inner().linearizable {
             read_index(&self.event_loop).await?;
         }
-        caller.may(Rpc::MemberList).await?;
+        caller.authorize(Rpc::MemberList).await?;
         let state = self.event_loop.state();
         Ok(Response::new(pb::MemberListResponse {
             header: Some(state.header_without_revision()),
@@ -52,9 +52,9 @@ impl cluster_server::Cluster for Cluster {
         &self,
         request: Request<pb::MemberAddRequest>,
     ) -> Result<Response<pb::MemberAddResponse>, Status> {
-        let caller = Caller::of(&self.event_loop, &request);
+        let caller = Caller::from_request(&self.event_loop, &request);
         let record = new_member(request.into_inner()).map_err(|error| status(&error))?;
-        caller.may(Rpc::MemberAdd).await?;
+        caller.authorize(Rpc::MemberAdd).await?;
         let id = record.id;
         let members = change(&self.event_loop, MembersChange::Add(record)).await?;
         Ok(Response::new(pb::MemberAddResponse {
@@ -68,15 +68,15 @@ impl cluster_server::Cluster for Cluster {
         &self,
         request: Request<pb::MemberRemoveRequest>,
     ) -> Result<Response<pb::MemberRemoveResponse>, Status> {
-        Caller::of(&self.event_loop, &request)
-            .may(Rpc::MemberRemove)
+        Caller::from_request(&self.event_loop, &request)
+            .authorize(Rpc::MemberRemove)
             .await?;
         let id = MemberId(request.into_inner().id);
         let removal = change(&self.event_loop, MembersChange::Remove(id));
         let members = if id == self.event_loop.state().member {
             select! {
                 members = removal => members?,
-                members = without_this_one(self.event_loop.state()) => members,
+                members = wait_until_removed(self.event_loop.state()) => members,
             }
         } else {
             removal.await?
@@ -91,8 +91,8 @@ impl cluster_server::Cluster for Cluster {
         &self,
         request: Request<pb::MemberUpdateRequest>,
     ) -> Result<Response<pb::MemberUpdateResponse>, Status> {
-        Caller::of(&self.event_loop, &request)
-            .may(Rpc::MemberUpdate)
+        Caller::from_request(&self.event_loop, &request)
+            .authorize(Rpc::MemberUpdate)
             .await?;
         let pb::MemberUpdateRequest { id, peer_urls } = request.into_inner();
         let member = MemberId(id);
@@ -111,8 +111,8 @@ impl cluster_server::Cluster for Cluster {
         &self,
         request: Request<pb::MemberPromoteRequest>,
     ) -> Result<Response<pb::MemberPromoteResponse>, Status> {
-        let caller = Caller::of(&self.event_loop, &request);
-        caller.may(Rpc::MemberPromote).await?;
+        let caller = Caller::from_request(&self.event_loop, &request);
+        caller.authorize(Rpc::MemberPromote).await?;
         let id = MemberId(request.into_inner().id);
         let promoted = forward::promote(&self.event_loop, id, caller.token()).await;
         let members = promoted.map_err(|error| status(&error))?;
@@ -148,8 +148,8 @@ fn new_member(request: pb::MemberAddRequest) -> Result<MemberRecord, RequestErro
 
 /// Waits until others say that this member has been removed; gives those that are left. A leader that hands over to be
 /// removed is no member any more when that is committed, so that its own log may never tell.
-async fn without_this_one(state: &ServerState) -> Vec<pb::Member> {
-    let mut is_expelled = state.is_expelled.subscribe();
+async fn wait_until_removed(state: &ServerState) -> Vec<pb::Member> {
+    let mut is_expelled = state.is_removed.subscribe();
     // The sender is a part of the state.
     let _ = is_expelled.wait_for(|expelled| *expelled).await;
     let mut members = state.status().members.to_vec();
@@ -167,13 +167,13 @@ async fn apply(
     event_loop: &EventLoop,
     change: MembersChange,
 ) -> Result<Vec<pb::Member>, RequestError> {
-    let words = format!("{change:?}");
+    let description = format!("{change:?}");
     match event_loop
         .request(NodeRequest::ChangeMembers(change))
         .await?
     {
         Answer::Members(members) => {
-            info!(change = words, "applied a configuration change");
+            info!(change = description, "applied a configuration change");
             Ok(members)
         }
         _ => Err(RequestError::Other(mismatch().message().to_owned().into())),
@@ -181,7 +181,7 @@ async fn apply(
 }
 
 /// Promotes a learner; this member must lead.
-pub(super) async fn promote_here(
+pub(super) async fn promote_locally(
     event_loop: &EventLoop,
     learner: MemberId,
 ) -> Result<Vec<pb::Member>, RequestError> {
@@ -197,16 +197,16 @@ pub(super) async fn promote_here(
 }
 
 /// The same for a caller of another member, with the token that it showed there.
-pub(crate) async fn promote_for(
+pub(crate) async fn promote_forwarded(
     event_loop: &EventLoop,
     learner: MemberId,
     token: Option<HeaderValue>,
 ) -> Result<Vec<pb::Member>, RequestError> {
     let caller = Caller::with_token(event_loop, token);
-    if caller.may(Rpc::MemberPromote).await.is_err() {
+    if caller.authorize(Rpc::MemberPromote).await.is_err() {
         return Err(RequestError::PermissionDenied);
     }
-    promote_here(event_loop, learner).await
+    promote_locally(event_loop, learner).await
 }
 
 #[cfg(test)]
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_member_has_its_urls_as_etcd_would_store_them() {
+    fn new_member_urls_are_normalized_as_in_etcd() {
         let urls = added(&["HTTP://b:2380", " http://a:2380", "http://b:2380"]);
         let stored = ["http://a:2380", "http://b:2380", "http://b:2380"];
         assert_eq!(urls.unwrap(), stored);

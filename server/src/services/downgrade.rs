@@ -22,7 +22,7 @@ pub(super) async fn downgrade(
     request: pb::DowngradeRequest,
 ) -> Result<pb::DowngradeResponse, Status> {
     // What the cluster has now, also if it changes at once: etcd takes some seconds to change it.
-    let version = shown_version(event_loop.state());
+    let version = short_cluster_version(event_loop.state());
     match DowngradeAction::try_from(request.action) {
         Ok(DowngradeAction::Validate) => drop(validate(event_loop, &request.version).await?),
         Ok(DowngradeAction::Enable) => enable(event_loop, &request.version).await?,
@@ -42,17 +42,20 @@ pub(super) async fn downgrade(
 
 /// Whether the cluster may go to this version now; gives it in full.
 async fn validate(event_loop: &EventLoop, text: &str) -> Result<String, Status> {
-    let refused = |error| status(&error);
-    let target = downgrade_target(text).map_err(refused)?;
+    let to_status = |error| status(&error);
+    let target = downgrade_target(text).map_err(to_status)?;
     if event_loop.state().status().cluster_version.is_none() {
         return Err(status(&RequestError::ClusterVersionUnavailable));
     }
     // What others have begun must be seen.
     read_index(event_loop).await?;
-    let seen = event_loop.state().status();
-    let cluster = seen.cluster_version.as_deref().and_then(major_minor);
+    let member_status = event_loop.state().status();
+    let cluster = member_status
+        .cluster_version
+        .as_deref()
+        .and_then(major_minor);
     let cluster = cluster.ok_or_else(|| status(&RequestError::ClusterVersionUnavailable))?;
-    check_downgrade(cluster, target, seen.downgrade.as_ref()).map_err(refused)?;
+    check_downgrade(cluster, target, member_status.downgrade.as_ref()).map_err(to_status)?;
     Ok(format!("{}.{}.0", target.0, target.1))
 }
 
@@ -65,15 +68,19 @@ async fn enable(event_loop: &EventLoop, text: &str) -> Result<(), Status> {
 
 async fn cancel(event_loop: &EventLoop) -> Result<(), Status> {
     read_index(event_loop).await?;
-    let seen = event_loop.state().status();
-    if !seen.downgrade.as_ref().is_some_and(|it| it.enabled) {
+    let member_status = event_loop.state().status();
+    if !member_status
+        .downgrade
+        .as_ref()
+        .is_some_and(|it| it.enabled)
+    {
         return Err(status(&RequestError::NoInflightDowngrade));
     }
     set(event_loop, DowngradeInfoSetRequest::default()).await
 }
 
 async fn set(event_loop: &EventLoop, request: DowngradeInfoSetRequest) -> Result<(), Status> {
-    propose(&Caller::nobody(event_loop), |internal| {
+    propose(&Caller::internal(event_loop), |internal| {
         internal.downgrade_info_set = Some(request);
     })
     .await
@@ -81,8 +88,11 @@ async fn set(event_loop: &EventLoop, request: DowngradeInfoSetRequest) -> Result
 }
 
 /// The cluster version as etcd shows it: `3.7`.
-fn shown_version(state: &ServerState) -> String {
-    let seen = state.status();
-    let version = seen.cluster_version.as_deref().and_then(major_minor);
+fn short_cluster_version(state: &ServerState) -> String {
+    let member_status = state.status();
+    let version = member_status
+        .cluster_version
+        .as_deref()
+        .and_then(major_minor);
     version.map_or_else(String::new, |(major, minor)| format!("{major}.{minor}"))
 }

@@ -17,19 +17,19 @@ use super::cluster;
 use crate::event_loop::EventLoop;
 
 /// Between two tries while there is no leader, or the leader does not answer; etcd's pause.
-const RETRY_PAUSE: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The granted TTL of a renewed lease; 0 when it is unknown or expired.
 pub(super) async fn renew(event_loop: &EventLoop, id: LeaseId) -> Result<i64, RequestError> {
-    let here = || async move {
+    let local = || async move {
         match event_loop.request(Request::LeaseRenew(id)).await? {
             Response::LeaseRenewed { ttl } => Ok(ttl),
             _ => Err(mismatch()),
         }
     };
-    let there =
+    let remote =
         move |peers: Arc<Transport>, leader| async move { peers.lease_renew(leader, id).await };
-    match by_leader(event_loop, here, there, unknown_lease).await {
+    match call_leader(event_loop, local, remote, unknown_lease).await {
         Err(RequestError::LeaseNotFound) => Ok(0),
         renewed => renewed,
     }
@@ -41,22 +41,22 @@ pub(super) async fn time_to_live(
     request: &pb::LeaseTimeToLiveRequest,
 ) -> Result<pb::LeaseTimeToLiveResponse, RequestError> {
     let (id, keys) = (LeaseId(request.id), request.keys);
-    let here = || async move {
-        let asked = Request::LeaseTimeToLive { id, keys };
-        match event_loop.request(asked).await? {
+    let local = || async move {
+        let node_request = Request::LeaseTimeToLive { id, keys };
+        match event_loop.request(node_request).await? {
             Response::LeaseTimeToLive(response) => Ok(response),
             _ => Err(mismatch()),
         }
     };
-    let there = move |peers: Arc<Transport>, leader| async move {
+    let remote = move |peers: Arc<Transport>, leader| async move {
         peers.lease_time_to_live(leader, id, keys).await
     };
-    let answered = by_leader(event_loop, here, there, unknown_lease).await;
-    answered.or_else(|error| told_of_unknown(request.id, error))
+    let result = call_leader(event_loop, local, remote, unknown_lease).await;
+    result.or_else(|error| unknown_lease_to_response(request.id, error))
 }
 
 /// An etcd that leads calls an unknown lease an error; clients are told this all the same.
-fn told_of_unknown(
+fn unknown_lease_to_response(
     id: i64,
     error: RequestError,
 ) -> Result<pb::LeaseTimeToLiveResponse, RequestError> {
@@ -76,15 +76,15 @@ pub(super) async fn promote(
     learner: MemberId,
     token: Option<HeaderValue>,
 ) -> Result<Vec<pb::Member>, RequestError> {
-    let here = || cluster::promote_here(event_loop, learner);
-    let there = |peers: Arc<Transport>, leader| {
+    let local = || cluster::promote_locally(event_loop, learner);
+    let remote = |peers: Arc<Transport>, leader| {
         let token = token.clone();
         async move { peers.promote(leader, learner, token).await }
     };
-    by_leader(event_loop, here, there, refused_promotion).await
+    call_leader(event_loop, local, remote, promotion_error).await
 }
 
-fn refused_promotion(error: &CallError) -> Option<RequestError> {
+fn promotion_error(error: &CallError) -> Option<RequestError> {
     match error {
         CallError::NotFound(_) => Some(RequestError::MemberNotFound),
         CallError::Refused { status, text } if *status == StatusCode::PRECONDITION_FAILED => {
@@ -104,35 +104,35 @@ fn unknown_lease(error: &CallError) -> Option<RequestError> {
 }
 
 /// Tries until the leader has answered, or refused for good, or the time for a request is over.
-async fn by_leader<T, Here, There>(
+async fn call_leader<T, Local, Remote>(
     event_loop: &EventLoop,
-    here: impl Fn() -> Here,
-    there: impl Fn(Arc<Transport>, MemberId) -> There,
-    refused: impl Fn(&CallError) -> Option<RequestError>,
+    local: impl Fn() -> Local,
+    remote: impl Fn(Arc<Transport>, MemberId) -> Remote,
+    permanent_error: impl Fn(&CallError) -> Option<RequestError>,
 ) -> Result<T, RequestError>
 where
-    Here: Future<Output = Result<T, RequestError>>,
-    There: Future<Output = Result<T, CallError>>,
+    Local: Future<Output = Result<T, RequestError>>,
+    Remote: Future<Output = Result<T, CallError>>,
 {
     let state = event_loop.state();
     let deadline = Instant::now() + state.limits.request_timeout;
     loop {
         let leader = state.leader();
         match (leader, event_loop.peers()) {
-            (Some(leader), _) if leader == state.member => match here().await {
+            (Some(leader), _) if leader == state.member => match local().await {
                 // Leadership went just now, or the node has too much to do, renewals that came together among it.
                 Err(
                     RequestError::NotLeader
                     | RequestError::LeaderChanged
                     | RequestError::RequestTooManyRequests,
                 ) => {}
-                answered => return answered,
+                result => return result,
             },
-            (Some(leader), Some(peers)) => match there(Arc::clone(peers), leader).await {
-                Ok(answer) => return Ok(answer),
+            (Some(leader), Some(peers)) => match remote(Arc::clone(peers), leader).await {
+                Ok(response) => return Ok(response),
                 Err(error) => {
-                    if let Some(refusal) = refused(&error) {
-                        return Err(refusal);
+                    if let Some(permanent) = permanent_error(&error) {
+                        return Err(permanent);
                     }
                     debug!(
                         leader = leader.0,
@@ -150,7 +150,7 @@ where
                 RequestError::Timeout
             });
         }
-        sleep(RETRY_PAUSE).await;
+        sleep(RETRY_DELAY).await;
     }
 }
 
@@ -163,12 +163,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lease_that_the_leader_does_not_know_is_over_whoever_leads() {
+    fn lease_unknown_to_an_etcd_leader_is_reported_as_expired() {
         // An etcd's peer port says so with this status.
-        let refusal = unknown_lease(&CallError::NotFound("lease not found".to_owned())).unwrap();
-        let told = told_of_unknown(7, refusal).unwrap();
-        assert_eq!((told.id, told.ttl, told.granted_ttl), (7, -1, 0));
-        let late = told_of_unknown(7, RequestError::Timeout);
+        let permanent = unknown_lease(&CallError::NotFound("lease not found".to_owned())).unwrap();
+        let response = unknown_lease_to_response(7, permanent).unwrap();
+        assert_eq!(
+            (response.id, response.ttl, response.granted_ttl),
+            (7, -1, 0)
+        );
+        let late = unknown_lease_to_response(7, RequestError::Timeout);
         assert_eq!(late, Err(RequestError::Timeout));
     }
 }

@@ -15,19 +15,19 @@ use quorate_proto::etcdserverpb::response_op::Response as Operation;
 use tonic::{Request, Response, Status, async_trait};
 
 use super::caller::Caller;
+use super::incremental::{LazyRangeResponse, ResponseKind};
 use super::leader_watch::ResponseStream;
-use super::pieces::{Form, Unmade};
 use super::propose::{propose, read_index};
-use super::{large, mismatch, pieces, quota, range_stream, status};
-use crate::clients::at_its_cost;
+use super::{incremental, large, mismatch, quota, range_stream, status};
+use crate::accounting::charge_to_current_client;
 use crate::event_loop::EventLoop;
-use crate::event_loop::turn::{self, Place};
+use crate::event_loop::scheduler::{self, QueuePermit};
 use crate::rpc::Rpc;
-use crate::spans::{Inside, Streamed};
+use crate::spans::{StreamedRange, TraceContext};
 use crate::state::ServerState;
 
 /// Ranges of more keys are read beside the IO thread if their values may have to be opened.
-const INLINE_OPENED_MAX: i64 = 32;
+const INLINE_DECOMPRESS_KEYS_MAX: i64 = 32;
 
 /// Answers with more keys are not decoded to be encoded again; for fewer that costs less than to send them in pieces.
 const DECODED_KEYS_MAX: i64 = 4;
@@ -44,8 +44,8 @@ impl kv_server::Kv for Kv {
         &self,
         request: Request<pb::RangeRequest>,
     ) -> Result<Response<pb::RangeResponse>, Status> {
-        let _span = Inside::of(&request).begin(request.get_ref());
-        let caller = Caller::of(&self.event_loop, &request);
+        let _span = TraceContext::of(&request).begin(request.get_ref());
+        let caller = Caller::from_request(&self.event_loop, &request);
         let is_compressed = is_compressed(&request);
         range(caller, request.into_inner(), is_compressed).await
     }
@@ -56,32 +56,34 @@ impl kv_server::Kv for Kv {
         &self,
         request: Request<pb::RangeRequest>,
     ) -> Result<Response<Self::RangeStreamStream>, Status> {
-        let span = Inside::of(&request).begin(&Streamed(request.get_ref()));
-        let caller = Caller::of(&self.event_loop, &request);
+        let span = TraceContext::of(&request).begin(&StreamedRange(request.get_ref()));
+        let caller = Caller::from_request(&self.event_loop, &request);
         let is_compressed = is_compressed(&request);
         let range = request.into_inner();
         range_stream::check(&range)?;
         if !range.serializable {
             read_index(&self.event_loop).await?;
         }
-        let may_read =
-            |rules: &Rules, who: &Identity| rules.permit_range(who, &range.key, &range.range_end);
+        let may_read = |rules: &Rules, identity: &Identity| {
+            rules.permit_range(identity, &range.key, &range.range_end)
+        };
         let permit = caller.permit(may_read).await?;
         let chunks = range_stream::chunks(caller.state(), range, permit, span);
         if is_compressed {
-            return Ok(Response::new(range_stream::make(chunks)));
+            return Ok(Response::new(range_stream::materialize(chunks)));
         }
-        let messages = chunks.map(|chunk| pieces::Message::new(chunk?, Form::RangeStream));
-        let nothing: Self::RangeStreamStream = Box::pin(stream::empty());
-        Ok(pieces::respond(nothing, messages))
+        let messages =
+            chunks.map(|chunk| incremental::MessageEncoder::new(chunk?, ResponseKind::RangeStream));
+        let placeholder: Self::RangeStreamStream = Box::pin(stream::empty());
+        Ok(incremental::respond(placeholder, messages))
     }
 
     async fn put(
         &self,
         request: Request<pb::PutRequest>,
     ) -> Result<Response<pb::PutResponse>, Status> {
-        let _span = Inside::of(&request).begin(request.get_ref());
-        let caller = Caller::of(&self.event_loop, &request);
+        let _span = TraceContext::of(&request).begin(request.get_ref());
+        let caller = Caller::from_request(&self.event_loop, &request);
         put(caller, request.into_inner()).await
     }
 
@@ -89,9 +91,9 @@ impl kv_server::Kv for Kv {
         &self,
         request: Request<pb::DeleteRangeRequest>,
     ) -> Result<Response<pb::DeleteRangeResponse>, Status> {
-        let _span = Inside::of(&request).begin(request.get_ref());
-        let caller = Caller::of(&self.event_loop, &request);
-        delete_for(&caller, request.into_inner())
+        let _span = TraceContext::of(&request).begin(request.get_ref());
+        let caller = Caller::from_request(&self.event_loop, &request);
+        delete_as(&caller, request.into_inner())
             .await
             .map(Response::new)
     }
@@ -100,8 +102,8 @@ impl kv_server::Kv for Kv {
         &self,
         request: Request<pb::TxnRequest>,
     ) -> Result<Response<pb::TxnResponse>, Status> {
-        let _span = Inside::of(&request).begin(request.get_ref());
-        let caller = Caller::of(&self.event_loop, &request);
+        let _span = TraceContext::of(&request).begin(request.get_ref());
+        let caller = Caller::from_request(&self.event_loop, &request);
         txn(caller, request.into_inner()).await
     }
 
@@ -109,9 +111,9 @@ impl kv_server::Kv for Kv {
         &self,
         request: Request<pb::CompactionRequest>,
     ) -> Result<Response<pb::CompactionResponse>, Status> {
-        let _span = Inside::of(&request).begin(request.get_ref());
-        let caller = Caller::of(&self.event_loop, &request);
-        caller.may(Rpc::Compact).await?;
+        let _span = TraceContext::of(&request).begin(request.get_ref());
+        let caller = Caller::from_request(&self.event_loop, &request);
+        caller.authorize(Rpc::Compact).await?;
         let compaction = request.into_inner();
         match propose(&caller, |internal| internal.compaction = Some(compaction)).await? {
             Applied::Compact(mut response) => {
@@ -129,15 +131,15 @@ pub(super) async fn range(
     range: pb::RangeRequest,
     is_compressed: bool,
 ) -> Result<Response<pb::RangeResponse>, Status> {
-    match range_in_turn(&caller, &range, !is_compressed).await? {
-        Answer::Made(answer, turn) => {
-            let rows = answer.kvs.len();
-            Ok(large::respond(answer, rows, turn))
+    match execute_range(&caller, &range, !is_compressed).await? {
+        RangeResult::Materialized(response, encode_permit) => {
+            let rows = response.kvs.len();
+            Ok(large::respond(response, rows, encode_permit))
         }
-        Answer::Unmade(answer) => {
-            let message = pieces::Message::new(answer, Form::Range)?;
+        RangeResult::Lazy(response) => {
+            let message = incremental::MessageEncoder::new(response, ResponseKind::Range)?;
             let messages = stream::once(ready(Ok(message)));
-            Ok(pieces::respond(pb::RangeResponse::default(), messages))
+            Ok(incremental::respond(pb::RangeResponse::default(), messages))
         }
     }
 }
@@ -163,36 +165,36 @@ pub(super) async fn txn(
     caller: Caller,
     txn: pb::TxnRequest,
 ) -> Result<Response<pb::TxnResponse>, Status> {
-    let answer = txn_for(&caller, txn).await?;
-    let rows = sum_of_ranges(&answer, |range| range.kvs.len());
-    Ok(large::respond(answer, rows, None))
+    let response = txn_as(&caller, txn).await?;
+    let rows = sum_of_ranges(&response, |range| range.kvs.len());
+    Ok(large::respond(response, rows, None))
 }
 
 /// Reads a range in the name of a caller.
-pub(super) async fn range_for(
+pub(super) async fn range_as(
     caller: &Caller,
     range: pb::RangeRequest,
 ) -> Result<pb::RangeResponse, Status> {
-    match range_in_turn(caller, &range, false).await? {
-        Answer::Made(response, _) => Ok(response),
-        Answer::Unmade(_) => unreachable!("it was not asked for"),
+    match execute_range(caller, &range, false).await? {
+        RangeResult::Materialized(response, _) => Ok(response),
+        RangeResult::Lazy(_) => unreachable!("it was not asked for"),
     }
 }
 
 /// An answer to a range.
-enum Answer {
+enum RangeResult {
     /// With the turn that it took if it was not small: it ends when the answer is encoded.
-    Made(pb::RangeResponse, Option<Place>),
+    Materialized(pb::RangeResponse, Option<QueuePermit>),
     /// One of many rows, which are copied as they are stored.
-    Unmade(Unmade),
+    Lazy(LazyRangeResponse),
 }
 
 /// The same; a large answer may still be to be made.
-async fn range_in_turn(
+async fn execute_range(
     caller: &Caller,
     range: &pb::RangeRequest,
-    may_be_unmade: bool,
-) -> Result<Answer, Status> {
+    allow_lazy: bool,
+) -> Result<RangeResult, Status> {
     let state = caller.state();
     if !range.serializable && state.is_learner() {
         return Err(status(&RequestError::NotSupportedForLearner));
@@ -201,24 +203,25 @@ async fn range_in_turn(
     if !range.serializable {
         read_index(caller.event_loop()).await?;
     }
-    let may_read =
-        |rules: &Rules, who: &Identity| rules.permit_range(who, &range.key, &range.range_end);
-    let permit = caller.permit(may_read).await?;
-    let mut answer = match read_at_once(state, range, may_be_unmade)? {
-        Some(answer) => answer,
-        // In a box, so that the future of a get has no room for it.
-        None => Box::pin(read_beside(caller, range.clone(), may_be_unmade)).await?,
+    let may_read = |rules: &Rules, identity: &Identity| {
+        rules.permit_range(identity, &range.key, &range.range_end)
     };
-    state.fill(match &mut answer {
-        Answer::Made(response, _) => &mut response.header,
-        Answer::Unmade(unmade) => &mut unmade.header,
+    let permit = caller.permit(may_read).await?;
+    let mut result = match try_read_inline(state, range, allow_lazy)? {
+        Some(result) => result,
+        // In a box, so that the future of a get has no room for it.
+        None => Box::pin(read_on_blocking_pool(caller, range.clone(), allow_lazy)).await?,
+    };
+    state.fill(match &mut result {
+        RangeResult::Materialized(response, _) => &mut response.header,
+        RangeResult::Lazy(lazy) => &mut lazy.header,
     });
-    permit.check_again(state)?;
-    Ok(answer)
+    permit.revalidate(state)?;
+    Ok(result)
 }
 
 /// Deletes a range in the name of a caller.
-pub(super) async fn delete_for(
+pub(super) async fn delete_as(
     caller: &Caller,
     delete: pb::DeleteRangeRequest,
 ) -> Result<pb::DeleteRangeResponse, Status> {
@@ -233,7 +236,7 @@ pub(super) async fn delete_for(
 }
 
 /// Carries out a transaction in the name of a caller.
-pub(super) async fn txn_for(
+pub(super) async fn txn_as(
     caller: &Caller,
     txn: pb::TxnRequest,
 ) -> Result<pb::TxnResponse, Status> {
@@ -245,12 +248,12 @@ pub(super) async fn txn_for(
             read_index(caller.event_loop()).await?;
         }
         let permit = caller
-            .permit(|rules, who| permit_read_txn(rules, who, &txn))
+            .permit(|rules, identity| permit_read_txn(rules, identity, &txn))
             .await?;
         // As many ranges as a transaction may hold, each of any size.
         let view = state.view.clone();
-        let response = beside(move || view.read_txn(&txn)).await?;
-        permit.check_again(state)?;
+        let response = run_blocking(move || view.read_txn(&txn)).await?;
+        permit.revalidate(state)?;
         let ranges = sum_of_ranges(&response, |_| 1);
         state.metrics.thread().ranges.add(ranges as u64);
         response
@@ -265,70 +268,76 @@ pub(super) async fn txn_for(
 }
 
 /// Adds up something of all ranges that a transaction has read.
-fn sum_of_ranges(response: &pb::TxnResponse, of: fn(&pb::RangeResponse) -> usize) -> usize {
+fn sum_of_ranges(response: &pb::TxnResponse, measure: fn(&pb::RangeResponse) -> usize) -> usize {
     let operations = response
         .responses
         .iter()
         .filter_map(|operation| operation.response.as_ref());
-    let each = operations.map(|operation| match operation {
-        Operation::ResponseRange(range) => of(range),
-        Operation::ResponseTxn(nested) => sum_of_ranges(nested, of),
+    let values = operations.map(|operation| match operation {
+        Operation::ResponseRange(range) => measure(range),
+        Operation::ResponseTxn(nested) => sum_of_ranges(nested, measure),
         Operation::ResponsePut(_) | Operation::ResponseDeleteRange(_) => 0,
     });
-    each.sum()
+    values.sum()
 }
 
 /// Compacts for this member itself. What is compacted already is done.
-pub(crate) async fn compact_here(event_loop: &EventLoop, revision: i64) -> Result<(), Status> {
+pub(crate) async fn compact_internal(event_loop: &EventLoop, revision: i64) -> Result<(), Status> {
     let compaction = pb::CompactionRequest {
         revision,
         physical: false,
     };
     let fill = |internal: &mut pb::InternalRaftRequest| internal.compaction = Some(compaction);
-    match propose(&Caller::nobody(event_loop), fill).await {
+    match propose(&Caller::internal(event_loop), fill).await {
         Err(error) if error.message() == RequestError::Compacted.message() => Ok(()),
-        answer => answer.map(drop),
+        result => result.map(drop),
     }
 }
 
 /// Reads a range if that takes no longer than a turn.
-fn read_at_once(
+fn try_read_inline(
     state: &ServerState,
     range: &pb::RangeRequest,
-    may_be_unmade: bool,
-) -> Result<Option<Answer>, Status> {
+    allow_lazy: bool,
+) -> Result<Option<RangeResult>, Status> {
     let keys = keys_max(range, state)?;
-    let is_listed = may_be_unmade && keys > DECODED_KEYS_MAX && is_in_order(range);
-    let opens_many = !is_listed && keys > INLINE_OPENED_MAX && state.view.has_packed();
-    if keys > state.limits.inline_range_keys_max || opens_many {
+    let is_lazy = allow_lazy && keys > DECODED_KEYS_MAX && is_in_order(range);
+    let decompresses_many =
+        !is_lazy && keys > INLINE_DECOMPRESS_KEYS_MAX && state.view.has_out_of_line_values();
+    if keys > state.limits.inline_range_keys_max || decompresses_many {
         return Ok(None);
     }
-    let answer = match is_listed {
-        true => state.view.list(range).map(unmade),
-        false => state.view.range(range).map(|made| Answer::Made(made, None)),
+    let result = match is_lazy {
+        true => state.view.list(range).map(lazy_result),
+        false => state
+            .view
+            .range(range)
+            .map(|response| RangeResult::Materialized(response, None)),
     };
-    answer.map(Some).map_err(|error| status(&error))
+    result.map(Some).map_err(|error| status(&error))
 }
 
 /// Reads a range on another thread. Those go one after the other until they are encoded, since the values of an answer may
 /// be opened for it alone, or to find their places.
-async fn read_beside(
+async fn read_on_blocking_pool(
     caller: &Caller,
     range: pb::RangeRequest,
-    may_be_unmade: bool,
-) -> Result<Answer, Status> {
+    allow_lazy: bool,
+) -> Result<RangeResult, Status> {
     let view = caller.state().view.clone();
-    let turn = turn::of_encoding(caller.event_loop()).await;
-    if may_be_unmade {
-        return beside(move || view.list(&range)).await.map(unmade);
+    let encode_permit = scheduler::acquire_encoding_permit(caller.event_loop()).await;
+    if allow_lazy {
+        return run_blocking(move || view.list(&range))
+            .await
+            .map(lazy_result);
     }
-    let response = beside(move || view.range(&range)).await?;
-    Ok(Answer::Made(response, Some(turn)))
+    let response = run_blocking(move || view.range(&range)).await?;
+    Ok(RangeResult::Materialized(response, Some(encode_permit)))
 }
 
-fn unmade(rows: Listing) -> Answer {
+fn lazy_result(rows: Listing) -> RangeResult {
     let header = Some(rows.header());
-    Answer::Unmade(Unmade { header, rows })
+    RangeResult::Lazy(LazyRangeResponse { header, rows })
 }
 
 /// The range does not look at more keys.
@@ -350,14 +359,16 @@ fn keys_max(range: &pb::RangeRequest, state: &ServerState) -> Result<i64, Status
 
 /// Whether the caller wants its answer compressed, which only a whole message can be.
 fn is_compressed<T>(request: &Request<T>) -> bool {
-    request.metadata().contains_key(compression::ACCEPTED)
+    request
+        .metadata()
+        .contains_key(compression::ACCEPT_ENCODING)
 }
 
 /// Runs a long read on a thread of its own, so that the other connections of this one go on.
-pub(super) async fn beside<T: Send + 'static>(
+pub(super) async fn run_blocking<T: Send + 'static>(
     read: impl FnOnce() -> Result<T, RequestError> + Send + 'static,
 ) -> Result<T, Status> {
-    match tokio::task::spawn_blocking(at_its_cost(read)).await {
+    match tokio::task::spawn_blocking(charge_to_current_client(read)).await {
         Ok(read) => read.map_err(|error| status(&error)),
         Err(_) => Err(Status::internal("quorate: the read was aborted")),
     }

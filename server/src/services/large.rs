@@ -17,9 +17,9 @@ use prost::Message;
 use tonic::Status;
 use tonic::body::Body;
 
-use crate::clients::at_its_cost;
+use crate::accounting::charge_to_current_client;
 use crate::event_loop::EventLoop;
-use crate::event_loop::turn::{self, Place};
+use crate::event_loop::scheduler::{self, QueuePermit};
 
 /// Answers of more bytes are encoded on another thread.
 const INLINE_BYTES_MAX: usize = 256 * 1024;
@@ -31,18 +31,18 @@ const COMPRESSED_INLINE_BYTES_MAX: usize = 16 * 1024;
 
 /// An answer that may be large.
 #[derive(Clone, Debug)]
-struct Mark {
+struct SizeMarker {
     /// Whether it is so even if it is not compressed.
     is_large: bool,
     /// If it was read in turn.
-    turn: Option<Arc<Place>>,
+    encode_permit: Option<Arc<QueuePermit>>,
 }
 
 /// An answer of some rows, which is marked if it may be large. It may have its turn already.
 pub(super) fn respond<M: Message>(
     message: M,
     rows: usize,
-    turn: Option<Place>,
+    encode_permit: Option<QueuePermit>,
 ) -> tonic::Response<M> {
     let bytes = if rows > MEASURED_ROWS_MAX {
         usize::MAX
@@ -52,37 +52,40 @@ pub(super) fn respond<M: Message>(
     let mut response = tonic::Response::new(message);
     if bytes > COMPRESSED_INLINE_BYTES_MAX {
         let is_large = bytes > INLINE_BYTES_MAX;
-        let turn = turn.map(Arc::new);
-        response.extensions_mut().insert(Mark { is_large, turn });
+        let encode_permit = encode_permit.map(Arc::new);
+        response.extensions_mut().insert(SizeMarker {
+            is_large,
+            encode_permit,
+        });
     }
     response
 }
 
 /// What is known of an answer that is large. It is so once.
-pub(super) fn take_mark(response: &mut Response<Body>) -> Option<Large> {
-    let mark = response.extensions_mut().remove::<Mark>()?;
-    let is_large = mark.is_large || response.headers().contains_key("grpc-encoding");
-    is_large.then_some(Large(mark.turn))
+pub(super) fn take_marker(response: &mut Response<Body>) -> Option<LargeResponse> {
+    let marker = response.extensions_mut().remove::<SizeMarker>()?;
+    let is_large = marker.is_large || response.headers().contains_key("grpc-encoding");
+    is_large.then_some(LargeResponse(marker.encode_permit))
 }
 
 /// The turn of a large answer, if it has it already.
 #[derive(Debug)]
-pub(super) struct Large(Option<Arc<Place>>);
+pub(super) struct LargeResponse(Option<Arc<QueuePermit>>);
 
 /// The same answer with a body that is there already.
 pub(super) async fn encode(
     event_loop: EventLoop,
     response: Response<Body>,
-    Large(turn): Large,
+    LargeResponse(encode_permit): LargeResponse,
 ) -> Result<Response<Body>, Infallible> {
-    let turn = match turn {
-        Some(turn) => turn,
-        None => Arc::new(turn::of_encoding(&event_loop).await),
+    let encode_permit = match encode_permit {
+        Some(encode_permit) => encode_permit,
+        None => Arc::new(scheduler::acquire_encoding_permit(&event_loop).await),
     };
     let (head, body) = response.into_parts();
-    let encoded = tokio::task::spawn_blocking(at_its_cost(move || {
-        let _turn = turn;
-        frames(body)
+    let encoded = tokio::task::spawn_blocking(charge_to_current_client(move || {
+        let _encode_permit = encode_permit;
+        collect_frames(body)
     }));
     let frames = match encoded.await {
         Ok(frames) => frames,
@@ -95,7 +98,7 @@ pub(super) async fn encode(
 }
 
 /// All of a body that waits for nothing.
-fn frames(body: Body) -> Vec<Result<Frame<Bytes>, Status>> {
+fn collect_frames(body: Body) -> Vec<Result<Frame<Bytes>, Status>> {
     let mut body = pin!(body);
     let mut frames = Vec::new();
     let mut context = Context::from_waker(Waker::noop());
@@ -126,38 +129,38 @@ mod tests {
     }
 
     #[test]
-    fn large_answers_are_told_once() {
+    fn large_response_marker_is_taken_once() {
         for (bytes, rows, plain, compressed) in [
             (1_000, 1, false, false),
             (100_000, 1, false, true),
             (300_000, 1, true, true),
             (1_000, 5_000, true, true),
         ] {
-            let marks = respond(range(bytes), rows, None).into_parts().2;
+            let extensions = respond(range(bytes), rows, None).into_parts().2;
             for (is_compressed, is_large) in [(false, plain), (true, compressed)] {
-                let mut answer = Response::new(Body::default());
-                *answer.extensions_mut() = marks.clone();
+                let mut response = Response::new(Body::default());
+                *response.extensions_mut() = extensions.clone();
                 if is_compressed {
                     let gzip = http::HeaderValue::from_static("gzip");
-                    answer.headers_mut().insert("grpc-encoding", gzip);
+                    response.headers_mut().insert("grpc-encoding", gzip);
                 }
                 assert_eq!(
-                    take_mark(&mut answer).is_some(),
+                    take_marker(&mut response).is_some(),
                     is_large,
                     "{bytes} bytes, {rows} rows"
                 );
-                assert!(take_mark(&mut answer).is_none());
+                assert!(take_marker(&mut response).is_none());
             }
         }
     }
 
     #[tokio::test]
-    async fn frames_of_a_body_are_all_of_it() {
-        let pieces = ["one", "two"]
-            .map(|piece| Ok::<_, Status>(Frame::data(Bytes::from_static(piece.as_bytes()))));
-        let body = Body::new(StreamBody::new(stream::iter(pieces)));
-        let again = Body::new(StreamBody::new(stream::iter(frames(body))));
-        let collected = again.collect().await.expect("nothing fails");
+    async fn collected_frames_contain_the_whole_body() {
+        let chunks = ["one", "two"]
+            .map(|chunk| Ok::<_, Status>(Frame::data(Bytes::from_static(chunk.as_bytes()))));
+        let body = Body::new(StreamBody::new(stream::iter(chunks)));
+        let rebuilt = Body::new(StreamBody::new(stream::iter(collect_frames(body))));
+        let collected = rebuilt.collect().await.expect("nothing fails");
         assert_eq!(collected.to_bytes(), "onetwo");
     }
 }

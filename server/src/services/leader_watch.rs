@@ -12,7 +12,7 @@ use super::status;
 use crate::state::ServerState;
 
 /// How often the leader is looked at, in parts of the time that its loss may last.
-const LOOKS: u32 = 6;
+const CHECKS_PER_TIMEOUT: u32 = 6;
 
 /// What a service streams.
 pub(super) type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
@@ -44,9 +44,9 @@ where
     Box::pin(
         merged
             .take_while(move |item| {
-                let goes_on = item.is_some() && !ended;
+                let is_open = item.is_some() && !ended;
                 ended = matches!(item, Some(Err(_)));
-                std::future::ready(goes_on)
+                std::future::ready(is_open)
             })
             .filter_map(std::future::ready),
     )
@@ -54,14 +54,14 @@ where
 
 /// Returns when this member has known no leader for too long.
 async fn leader_lost(state: &ServerState) {
-    let patience = state.limits.leader_loss;
-    let mut seen = Instant::now();
-    let mut look = tokio::time::interval(patience / LOOKS);
+    let timeout = state.limits.leader_loss;
+    let mut last_seen = Instant::now();
+    let mut ticker = tokio::time::interval(timeout / CHECKS_PER_TIMEOUT);
     loop {
-        look.tick().await;
+        ticker.tick().await;
         if state.leader().is_some() {
-            seen = Instant::now();
-        } else if seen.elapsed() >= patience {
+            last_seen = Instant::now();
+        } else if last_seen.elapsed() >= timeout {
             return;
         }
     }

@@ -14,15 +14,15 @@ use tonic::{Code, Request, Response, Status, Streaming, async_trait};
 
 use super::caller::Caller;
 use super::leader_watch::{ResponseStream, until_leaderless};
-use super::propose::{propose, propose_as};
+use super::propose::{propose, propose_with_ticket};
 use super::{admission, forward, mismatch, quota, status};
 use crate::event_loop::EventLoop;
 use crate::rpc::Rpc;
-use crate::spans::Inside;
+use crate::spans::TraceContext;
 
 /// Renewals of one stream that are under way at once; they are answered in their order. A client with thousands of leases
 /// asks for all at the same time, and one round of heartbeats confirms as many as wait for it.
-const RENEWALS_AHEAD: usize = 64;
+const PIPELINED_RENEWALS_MAX: usize = 64;
 
 /// The service.
 #[derive(Clone, Debug)]
@@ -36,10 +36,10 @@ impl lease_server::Lease for Lease {
         &self,
         request: Request<pb::LeaseGrantRequest>,
     ) -> Result<Response<pb::LeaseGrantResponse>, Status> {
-        let mut span = Inside::of(&request).begin(request.get_ref());
-        let caller = Caller::of(&self.event_loop, &request);
-        caller.may(Rpc::LeaseGrant).await?;
-        let granted = grant_for(&caller, request.into_inner()).await?;
+        let mut span = TraceContext::of(&request).begin(request.get_ref());
+        let caller = Caller::from_request(&self.event_loop, &request);
+        caller.authorize(Rpc::LeaseGrant).await?;
+        let granted = grant_as(&caller, request.into_inner()).await?;
         if let Some(span) = &mut span {
             span.granted(granted.id);
         }
@@ -50,9 +50,9 @@ impl lease_server::Lease for Lease {
         &self,
         request: Request<pb::LeaseRevokeRequest>,
     ) -> Result<Response<pb::LeaseRevokeResponse>, Status> {
-        let _span = Inside::of(&request).begin(request.get_ref());
-        let caller = Caller::of(&self.event_loop, &request);
-        caller.may(Rpc::LeaseRevoke).await?;
+        let _span = TraceContext::of(&request).begin(request.get_ref());
+        let caller = Caller::from_request(&self.event_loop, &request);
+        caller.authorize(Rpc::LeaseRevoke).await?;
         let revoke = request.into_inner();
         match propose(&caller, |internal| internal.lease_revoke = Some(revoke)).await? {
             Answer::LeaseRevoke(mut response) => {
@@ -70,24 +70,24 @@ impl lease_server::Lease for Lease {
         request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
         let requires_leader = admission::requires_leader(request.metadata().as_ref());
-        let caller = Caller::of(&self.event_loop, &request);
-        let inside = Inside::of(&request);
+        let caller = Caller::from_request(&self.event_loop, &request);
+        let trace = TraceContext::of(&request);
         let state = Arc::clone(self.event_loop.state());
-        let reading = (state, request.into_inner());
-        let asked = stream::try_unfold(reading, |(state, mut requests)| async move {
-            let request = requests.message().await.inspect_err(|broken| {
-                if broken.code() != Code::Cancelled {
+        let reader = (state, request.into_inner());
+        let incoming = stream::try_unfold(reader, |(state, mut requests)| async move {
+            let request = requests.message().await.inspect_err(|error| {
+                if error.code() != Code::Cancelled {
                     state.metrics.thread().keep_alive_broken.increment();
                 }
             })?;
             // The revision is the one when the request was read.
             Ok(request.map(|request| ((request, state.header(0)), (state, requests))))
         });
-        let renewals = together(asked, move |(request, header)| {
-            let (caller, inside) = (caller.clone(), inside.clone());
+        let renewals = pipelined(incoming, move |(request, header)| {
+            let (caller, trace) = (caller.clone(), trace.clone());
             async move {
-                let _span = inside.begin(&request);
-                renew_for(&caller, request.id, header).await
+                let _span = trace.begin(&request);
+                renew_as(&caller, request.id, header).await
             }
         });
         let state = self.event_loop.state();
@@ -102,9 +102,9 @@ impl lease_server::Lease for Lease {
         &self,
         request: Request<pb::LeaseTimeToLiveRequest>,
     ) -> Result<Response<pb::LeaseTimeToLiveResponse>, Status> {
-        let caller = Caller::of(&self.event_loop, &request);
+        let caller = Caller::from_request(&self.event_loop, &request);
         let request = request.into_inner();
-        caller.may(Rpc::LeaseTimeToLive).await?;
+        caller.authorize(Rpc::LeaseTimeToLive).await?;
         let permit = if request.keys {
             let permit = caller.permit_lease(Some(LeaseId(request.id)), false).await;
             Some(permit.map_err(|error| status(&error))?)
@@ -114,15 +114,15 @@ impl lease_server::Lease for Lease {
         let mut response = forward::time_to_live(&self.event_loop, &request)
             .await
             .map_err(|error| status(&error))?;
-        permit.map_or(Ok(()), |permit| permit.check_again(caller.state()))?;
+        permit.map_or(Ok(()), |permit| permit.revalidate(caller.state()))?;
         if request.keys {
             // The leader may know of keys that this member has not heard of yet.
-            let may_read_all = |rules: &Rules, who: &Identity| {
+            let may_read_all = |rules: &Rules, identity: &Identity| {
                 let mut keys = response.keys.iter();
-                keys.try_for_each(|key| rules.permit_range(who, key, &[]))
+                keys.try_for_each(|key| rules.permit_range(identity, key, &[]))
             };
             let permit = caller.permit(may_read_all).await?;
-            permit.check_again(caller.state())?;
+            permit.revalidate(caller.state())?;
         }
         response.header = Some(caller.state().header(0));
         Ok(Response::new(response))
@@ -132,7 +132,7 @@ impl lease_server::Lease for Lease {
         &self,
         request: Request<pb::LeaseLeasesRequest>,
     ) -> Result<Response<pb::LeaseLeasesResponse>, Status> {
-        let caller = Caller::of(&self.event_loop, &request);
+        let caller = Caller::from_request(&self.event_loop, &request);
         let permit = caller.permit_lease(None, false).await;
         let permit = permit.map_err(|error| status(&error))?;
         match self
@@ -142,7 +142,7 @@ impl lease_server::Lease for Lease {
             .map_err(|error| status(&error))?
         {
             Answer::LeaseLeases(mut response) => {
-                permit.check_again(caller.state())?;
+                permit.revalidate(caller.state())?;
                 caller.state().fill(&mut response.header);
                 Ok(Response::new(response))
             }
@@ -152,26 +152,26 @@ impl lease_server::Lease for Lease {
 }
 
 /// What is answered to each request, in their order, with up to [`RENEWALS_AHEAD`] of them under way.
-fn together<T, A, F: Future<Output = Result<A, Status>>>(
-    asked: impl Stream<Item = Result<T, Status>>,
-    answer: impl Fn(T) -> F,
+fn pipelined<T, A, F: Future<Output = Result<A, Status>>>(
+    requests: impl Stream<Item = Result<T, Status>>,
+    handler: impl Fn(T) -> F,
 ) -> impl Stream<Item = Result<A, Status>> {
-    let answers = asked.map(move |asked| {
-        let answer = asked.map(&answer);
-        async move { answer?.await }
+    let responses = requests.map(move |requests| {
+        let handler = requests.map(&handler);
+        async move { handler?.await }
     });
-    answers.buffered(RENEWALS_AHEAD)
+    responses.buffered(PIPELINED_RENEWALS_MAX)
 }
 
 /// Renews a lease in the name of a caller.
-async fn renew_for(
+async fn renew_as(
     caller: &Caller,
     id: i64,
     header: pb::ResponseHeader,
 ) -> Result<pb::LeaseKeepAliveResponse, Status> {
     let permit = caller.permit_lease(Some(LeaseId(id)), true).await;
     let permit = permit.map_err(|error| status(&error))?;
-    permit.check_again(caller.state())?;
+    permit.revalidate(caller.state())?;
     let ttl = forward::renew(caller.event_loop(), LeaseId(id))
         .await
         .map_err(|error| status(&error))?;
@@ -183,7 +183,7 @@ async fn renew_for(
 }
 
 /// Grants a lease in the name of a caller.
-pub(super) async fn grant_for(
+pub(super) async fn grant_as(
     caller: &Caller,
     mut grant: pb::LeaseGrantRequest,
 ) -> Result<pb::LeaseGrantResponse, Status> {
@@ -193,7 +193,7 @@ pub(super) async fn grant_for(
         // As etcd picks it: the request id without its sign.
         grant.id = (ticket.0 & i64::MAX as u64) as i64;
     }
-    let granted = propose_as(ticket, caller, |internal| {
+    let granted = propose_with_ticket(ticket, caller, |internal| {
         internal.lease_grant = Some(grant);
     });
     match granted.await? {
@@ -213,30 +213,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn renewals_of_one_stream_do_not_wait_for_each_other_and_keep_their_order() {
+    fn renewals_are_pipelined_and_stay_in_order() {
         // None is answered before all are asked for.
-        let all = Barrier::new(RENEWALS_AHEAD);
-        let asked = stream::iter((0..RENEWALS_AHEAD).map(Ok));
-        let answers = together(asked, |id| {
-            let all = &all;
+        let barrier = Barrier::new(PIPELINED_RENEWALS_MAX);
+        let incoming = stream::iter((0..PIPELINED_RENEWALS_MAX).map(Ok));
+        let responses = pipelined(incoming, |id| {
+            let barrier = &barrier;
             async move {
-                all.wait().await;
+                barrier.wait().await;
                 Ok(id)
             }
         });
-        let answers: Vec<_> = answers
+        let responses: Vec<_> = responses
             .map(Result::unwrap)
             .collect()
             .now_or_never()
             .unwrap();
-        assert_eq!(answers, (0..RENEWALS_AHEAD).collect::<Vec<_>>());
+        assert_eq!(responses, (0..PIPELINED_RENEWALS_MAX).collect::<Vec<_>>());
     }
 
     #[test]
-    fn a_refusal_comes_after_the_answers_before_it() {
-        let asked = stream::iter([Ok(1), Err(Status::cancelled("gone"))]);
-        let answers = together(asked, |id| async move { Ok(id) });
-        let answers: Vec<_> = answers.collect().now_or_never().unwrap();
-        assert!(matches!(&answers[..], [Ok(1), Err(gone)] if gone.code() == Code::Cancelled));
+    fn error_follows_earlier_responses() {
+        let incoming = stream::iter([Ok(1), Err(Status::cancelled("gone"))]);
+        let responses = pipelined(incoming, |id| async move { Ok(id) });
+        let responses: Vec<_> = responses.collect().now_or_never().unwrap();
+        assert!(matches!(&responses[..], [Ok(1), Err(error)] if error.code() == Code::Cancelled));
     }
 }

@@ -14,11 +14,11 @@ use super::caller::Caller;
 use super::leader_watch::ResponseStream;
 use super::propose::propose;
 use super::{downgrade, mismatch, snapshot, status};
-use crate::comparison;
 use crate::config::ETCD_VERSION;
+use crate::corruption_check;
 use crate::event_loop::EventLoop;
 use crate::rpc::Rpc;
-use crate::state::{ServerState, is_answering_newer};
+use crate::state::{ServerState, is_v38_client};
 
 /// The service.
 #[derive(Clone, Debug)]
@@ -32,8 +32,8 @@ impl maintenance_server::Maintenance for Maintenance {
         &self,
         request: Request<pb::StatusRequest>,
     ) -> Result<Response<pb::StatusResponse>, Status> {
-        Caller::of(&self.event_loop, &request)
-            .may(Rpc::Status)
+        Caller::from_request(&self.event_loop, &request)
+            .authorize(Rpc::Status)
             .await?;
         Ok(Response::new(status_response(self.event_loop.state())))
     }
@@ -42,7 +42,7 @@ impl maintenance_server::Maintenance for Maintenance {
         &self,
         request: Request<pb::AlarmRequest>,
     ) -> Result<Response<pb::AlarmResponse>, Status> {
-        let caller = Caller::of(&self.event_loop, &request);
+        let caller = Caller::from_request(&self.event_loop, &request);
         let alarm = request.into_inner();
         if alarm.action() == pb::alarm_request::AlarmAction::Get {
             caller.require_user().await?;
@@ -63,12 +63,12 @@ impl maintenance_server::Maintenance for Maintenance {
         &self,
         request: Request<pb::HashKvRequest>,
     ) -> Result<Response<pb::HashKvResponse>, Status> {
-        Caller::of(&self.event_loop, &request)
-            .may(Rpc::HashKv)
+        Caller::from_request(&self.event_loop, &request)
+            .authorize(Rpc::HashKv)
             .await?;
         let revision = Revision(request.into_inner().revision);
         let state = self.event_loop.state();
-        let hashed = comparison::hash_own(state, revision)
+        let hashed = corruption_check::hash_local(state, revision)
             .await
             .map_err(|error| status(&error))?;
         Ok(Response::new(pb::HashKvResponse {
@@ -83,16 +83,16 @@ impl maintenance_server::Maintenance for Maintenance {
         &self,
         request: Request<pb::MoveLeaderRequest>,
     ) -> Result<Response<pb::MoveLeaderResponse>, Status> {
-        Caller::of(&self.event_loop, &request)
-            .may(Rpc::MoveLeader)
+        Caller::from_request(&self.event_loop, &request)
+            .authorize(Rpc::MoveLeader)
             .await?;
         let target = MemberId(request.into_inner().target_id);
         let state = self.event_loop.state();
-        check_move(state, target).map_err(|error| status(&error))?;
+        check_transfer(state, target).map_err(|error| status(&error))?;
         if target != state.member {
             transfer(&self.event_loop, target).await?;
         }
-        let header = is_answering_newer().then(|| state.header(0));
+        let header = is_v38_client().then(|| state.header(0));
         Ok(Response::new(pb::MoveLeaderResponse { header }))
     }
 
@@ -100,13 +100,13 @@ impl maintenance_server::Maintenance for Maintenance {
         &self,
         request: Request<pb::HashRequest>,
     ) -> Result<Response<pb::HashResponse>, Status> {
-        Caller::of(&self.event_loop, &request)
-            .may(Rpc::Hash)
+        Caller::from_request(&self.event_loop, &request)
+            .authorize(Rpc::Hash)
             .await?;
         let state = self.event_loop.state();
-        let begun = Instant::now();
+        let start = Instant::now();
         let (hash, revision) = hash_data(&self.event_loop).await?;
-        state.metrics.hash.observe(begun.elapsed());
+        state.metrics.hash.observe(start.elapsed());
         Ok(Response::new(pb::HashResponse {
             header: Some(state.header(revision.0)),
             hash,
@@ -118,14 +118,14 @@ impl maintenance_server::Maintenance for Maintenance {
         &self,
         request: Request<pb::DefragmentRequest>,
     ) -> Result<Response<pb::DefragmentResponse>, Status> {
-        Caller::of(&self.event_loop, &request)
-            .may(Rpc::Defragment)
+        Caller::from_request(&self.event_loop, &request)
+            .authorize(Rpc::Defragment)
             .await?;
         let state = self.event_loop.state();
         let defragmenting = state.metrics.work.defragment();
         snapshot::checkpoint_now(&self.event_loop).await?;
         defragmenting.done();
-        let header = is_answering_newer().then(|| state.header(0));
+        let header = is_v38_client().then(|| state.header(0));
         Ok(Response::new(pb::DefragmentResponse { header }))
     }
 
@@ -135,18 +135,20 @@ impl maintenance_server::Maintenance for Maintenance {
         &self,
         request: Request<pb::SnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
-        Caller::of(&self.event_loop, &request)
-            .may(Rpc::Snapshot)
+        Caller::from_request(&self.event_loop, &request)
+            .authorize(Rpc::Snapshot)
             .await?;
-        Ok(Response::new(snapshot::blobs(&self.event_loop).await?))
+        Ok(Response::new(
+            snapshot::stream_snapshot(&self.event_loop).await?,
+        ))
     }
 
     async fn downgrade(
         &self,
         request: Request<pb::DowngradeRequest>,
     ) -> Result<Response<pb::DowngradeResponse>, Status> {
-        Caller::of(&self.event_loop, &request)
-            .may(Rpc::Downgrade)
+        Caller::from_request(&self.event_loop, &request)
+            .authorize(Rpc::Downgrade)
             .await?;
         downgrade::downgrade(&self.event_loop, request.into_inner())
             .await
@@ -157,7 +159,7 @@ impl maintenance_server::Maintenance for Maintenance {
 /// Hashes everything that is applied now, off the event loop. Also returns its revision.
 async fn hash_data(event_loop: &EventLoop) -> Result<(u32, Revision), Status> {
     loop {
-        let job = snapshot::image_now(event_loop).await?;
+        let job = snapshot::pin_applied_state(event_loop).await?;
         let revision = job.revision();
         match tokio::task::spawn_blocking(move || job.data_hash()).await {
             Ok(Ok(hash)) => return Ok((hash, revision)),
@@ -173,19 +175,19 @@ async fn hash_data(event_loop: &EventLoop) -> Result<(u32, Revision), Status> {
 }
 
 fn status_response(state: &ServerState) -> pb::StatusResponse {
-    let seen = state.status();
+    let member_status = state.status();
     let mut errors = Vec::new();
-    if seen.leader.is_none() {
+    if member_status.leader.is_none() {
         errors.push(RequestError::NoLeader.message().to_owned());
     }
-    for alarm in seen.alarms.iter() {
+    for alarm in member_status.alarms.iter() {
         errors.push(format!(
             "memberID:{} alarm:{} ",
             alarm.member_id,
             alarm.alarm().as_str_name()
         ));
     }
-    let downgrade = seen.downgrade.clone().unwrap_or_default();
+    let downgrade = member_status.downgrade.clone().unwrap_or_default();
     let downgrade_info = pb::DowngradeInfo {
         enabled: downgrade.enabled,
         target_version: downgrade.target_version,
@@ -193,32 +195,32 @@ fn status_response(state: &ServerState) -> pb::StatusResponse {
     pb::StatusResponse {
         header: Some(state.header(0)),
         version: ETCD_VERSION.to_owned(),
-        db_size: bytes(seen.size_bytes),
-        leader: seen.leader.map_or(0, |leader| leader.0),
-        raft_index: seen.committed.0,
-        raft_term: seen.term.0,
-        raft_applied_index: seen.applied.0,
+        db_size: saturating_i64(member_status.size_bytes),
+        leader: member_status.leader.map_or(0, |leader| leader.0),
+        raft_index: member_status.committed.0,
+        raft_term: member_status.term.0,
+        raft_applied_index: member_status.applied.0,
         errors,
-        db_size_in_use: bytes(seen.size_in_use_bytes),
-        is_learner: seen.is_learner,
+        db_size_in_use: saturating_i64(member_status.size_in_use_bytes),
+        is_learner: member_status.is_learner,
         // The format of the store follows the cluster version once that is decided.
-        storage_version: seen.cluster_version.clone().unwrap_or_default(),
+        storage_version: member_status.cluster_version.clone().unwrap_or_default(),
         db_size_quota: state.limits.quota_bytes,
         downgrade_info: Some(downgrade_info),
     }
 }
 
-fn bytes(size: u64) -> i64 {
+fn saturating_i64(size: u64) -> i64 {
     i64::try_from(size).unwrap_or(i64::MAX)
 }
 
 /// Leadership moves only from here, and only to a voter.
-fn check_move(state: &ServerState, target: MemberId) -> Result<(), RequestError> {
-    let seen = state.status();
-    if seen.leader != Some(state.member) {
+fn check_transfer(state: &ServerState, target: MemberId) -> Result<(), RequestError> {
+    let member_status = state.status();
+    if member_status.leader != Some(state.member) {
         return Err(RequestError::NotLeader);
     }
-    if !seen
+    if !member_status
         .members
         .iter()
         .any(|member| member.id == target.0 && !member.is_learner)
@@ -229,9 +231,9 @@ fn check_move(state: &ServerState, target: MemberId) -> Result<(), RequestError>
 }
 
 async fn transfer(event_loop: &EventLoop, target: MemberId) -> Result<(), Status> {
-    let patience = event_loop.state().limits.request_timeout;
-    let asked = event_loop.request(NodeRequest::TransferLeader(Some(target)));
-    match tokio::time::timeout(patience, asked).await {
+    let timeout = event_loop.state().limits.request_timeout;
+    let request = event_loop.request(NodeRequest::TransferLeader(Some(target)));
+    match tokio::time::timeout(timeout, request).await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(RequestError::Timeout)) | Err(_) => Err(Status::unknown(
             "etcdserver: request timed out, leader transfer took too long",

@@ -5,7 +5,9 @@
 //! learners.
 
 mod admission;
+mod api_version;
 mod auth;
+mod call_metrics;
 mod caller;
 mod cluster;
 mod concurrency;
@@ -13,19 +15,17 @@ mod downgrade;
 mod forward;
 pub(crate) mod framing;
 mod health;
-mod image;
+mod incremental;
 mod kv;
 mod large;
 mod leader_watch;
 mod lease;
 mod maintenance;
-mod measure;
-mod newer;
-mod pieces;
 mod propose;
 mod quota;
 mod range_stream;
 mod snapshot;
+mod snapshot_writer;
 pub(crate) mod unary;
 mod watch;
 
@@ -51,17 +51,17 @@ use tonic::codec::CompressionEncoding::Gzip;
 use tonic::{Code, Status};
 use tower::Service as _;
 
+use self::api_version::ClientProfile;
+use self::call_metrics::CallTracker;
 pub(crate) use self::caller::CertificateName;
-pub(crate) use self::cluster::promote_for;
-#[cfg(not(madsim))]
-pub(crate) use self::image::{Image, Piece};
-pub(crate) use self::kv::compact_here;
-use self::measure::Call;
-use self::newer::Told;
+pub(crate) use self::cluster::promote_forwarded;
+pub(crate) use self::kv::compact_internal;
 #[cfg(not(madsim))]
 pub(crate) use self::quota::set_no_space_alarm;
 #[cfg(not(madsim))]
-pub(crate) use self::snapshot::make_image;
+pub(crate) use self::snapshot::start_snapshot;
+#[cfg(not(madsim))]
+pub(crate) use self::snapshot_writer::{SnapshotChunk, StreamedSnapshot};
 use crate::event_loop::EventLoop;
 use crate::rpc::Rpc;
 
@@ -84,40 +84,56 @@ impl Services {
     /// The services of a member.
     pub(crate) fn new(event_loop: EventLoop) -> Self {
         let receive_max = event_loop.state().limits.receive_bytes_max();
-        let here = || event_loop.clone();
+        let clone_loop = || event_loop.clone();
         Self {
-            kv: KvServer::new(kv::Kv { event_loop: here() })
-                .max_decoding_message_size(receive_max)
-                .accept_compressed(Gzip)
-                .send_compressed(Gzip),
-            watch: WatchServer::new(watch::Watch { event_loop: here() })
-                .max_decoding_message_size(receive_max)
-                .accept_compressed(Gzip)
-                .send_compressed(Gzip),
-            lease: LeaseServer::new(lease::Lease { event_loop: here() })
-                .max_decoding_message_size(receive_max)
-                .accept_compressed(Gzip)
-                .send_compressed(Gzip),
-            cluster: ClusterServer::new(cluster::Cluster { event_loop: here() })
-                .max_decoding_message_size(receive_max)
-                .accept_compressed(Gzip)
-                .send_compressed(Gzip),
-            maintenance: MaintenanceServer::new(maintenance::Maintenance { event_loop: here() })
-                .max_decoding_message_size(receive_max)
-                .accept_compressed(Gzip)
-                .send_compressed(Gzip),
-            auth: AuthServer::new(auth::Auth { event_loop: here() })
-                .max_decoding_message_size(receive_max)
-                .accept_compressed(Gzip)
-                .send_compressed(Gzip),
-            lock: LockServer::new(concurrency::Lock { event_loop: here() })
-                .max_decoding_message_size(receive_max)
-                .accept_compressed(Gzip)
-                .send_compressed(Gzip),
-            election: ElectionServer::new(concurrency::Election { event_loop: here() })
-                .max_decoding_message_size(receive_max)
-                .accept_compressed(Gzip)
-                .send_compressed(Gzip),
+            kv: KvServer::new(kv::Kv {
+                event_loop: clone_loop(),
+            })
+            .max_decoding_message_size(receive_max)
+            .accept_compressed(Gzip)
+            .send_compressed(Gzip),
+            watch: WatchServer::new(watch::Watch {
+                event_loop: clone_loop(),
+            })
+            .max_decoding_message_size(receive_max)
+            .accept_compressed(Gzip)
+            .send_compressed(Gzip),
+            lease: LeaseServer::new(lease::Lease {
+                event_loop: clone_loop(),
+            })
+            .max_decoding_message_size(receive_max)
+            .accept_compressed(Gzip)
+            .send_compressed(Gzip),
+            cluster: ClusterServer::new(cluster::Cluster {
+                event_loop: clone_loop(),
+            })
+            .max_decoding_message_size(receive_max)
+            .accept_compressed(Gzip)
+            .send_compressed(Gzip),
+            maintenance: MaintenanceServer::new(maintenance::Maintenance {
+                event_loop: clone_loop(),
+            })
+            .max_decoding_message_size(receive_max)
+            .accept_compressed(Gzip)
+            .send_compressed(Gzip),
+            auth: AuthServer::new(auth::Auth {
+                event_loop: clone_loop(),
+            })
+            .max_decoding_message_size(receive_max)
+            .accept_compressed(Gzip)
+            .send_compressed(Gzip),
+            lock: LockServer::new(concurrency::Lock {
+                event_loop: clone_loop(),
+            })
+            .max_decoding_message_size(receive_max)
+            .accept_compressed(Gzip)
+            .send_compressed(Gzip),
+            election: ElectionServer::new(concurrency::Election {
+                event_loop: clone_loop(),
+            })
+            .max_decoding_message_size(receive_max)
+            .accept_compressed(Gzip)
+            .send_compressed(Gzip),
             health: HealthServer::new(health::Health)
                 .max_decoding_message_size(receive_max)
                 .accept_compressed(Gzip)
@@ -132,17 +148,18 @@ impl Services {
     }
 
     /// Begins to answer one gRPC call.
-    pub(crate) fn call(self: &Arc<Self>, mut request: Request<Body>) -> Answering {
-        let (call, told, admitted) = self.admit(Rpc::at(request.uri().path()), &mut request);
-        let running = match admitted {
+    pub(crate) fn call(self: &Arc<Self>, mut request: Request<Body>) -> ResponseFuture {
+        let (call, profile, admitted) =
+            self.admit(Rpc::from_path(request.uri().path()), &mut request);
+        let handler = match admitted {
             Ok(()) => self.route(request),
-            Err(refused) => refuse(refused),
+            Err(error) => reject(error),
         };
-        Answering {
+        ResponseFuture {
             services: Arc::clone(self),
             call,
-            told,
-            running,
+            profile,
+            handler,
         }
     }
 
@@ -151,26 +168,26 @@ impl Services {
         &self,
         rpc: Option<Rpc>,
         request: &mut Request<B>,
-    ) -> (Call, Told, Result<(), Status>) {
+    ) -> (CallTracker, ClientProfile, Result<(), Status>) {
         let state = self.event_loop.state();
-        let call = Call::begin(
+        let call = CallTracker::begin(
             &state.metrics,
             state.spans.as_ref(),
             rpc,
             request.uri().path(),
             request.headers(),
         );
-        call.mark(request);
-        let told = Told::of(rpc, request.headers());
-        let admitted = compression::settle(request.headers_mut()).and_then(|()| {
+        call.attach_trace(request);
+        let profile = ClientProfile::from_headers(rpc, request.headers());
+        let admitted = compression::negotiate(request.headers_mut()).and_then(|()| {
             admission::admit(&self.event_loop, rpc, request.headers())
-                .map_err(|refused| status(&refused))
+                .map_err(|error| status(&error))
         });
-        (call, told, admitted)
+        (call, profile, admitted)
     }
 
     /// Each server is cloned for its call alone: that is a counted reference and its limits.
-    fn route(&self, request: Request<Body>) -> Running {
+    fn route(&self, request: Request<Body>) -> HandlerFuture {
         let path = request.uri().path();
         let service = path
             .get(1..)
@@ -186,42 +203,42 @@ impl Services {
             "grpc.health.v1.Health" => self.health.clone().call(request),
             "v3lockpb.Lock" => self.lock.clone().call(request),
             "v3electionpb.Election" => self.election.clone().call(request),
-            unknown => refuse(Status::unimplemented(format!("unknown service {unknown}"))),
+            unknown => reject(Status::unimplemented(format!("unknown service {unknown}"))),
         }
     }
 }
 
 /// A call that is being answered. Small on purpose: it is moved a few times.
-pub(crate) struct Answering {
+pub(crate) struct ResponseFuture {
     services: Arc<Services>,
-    call: Call,
-    told: Told,
-    running: Running,
+    call: CallTracker,
+    profile: ClientProfile,
+    handler: HandlerFuture,
 }
 
 /// What makes the answer.
-type Running = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
+type HandlerFuture = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
 
-fn refuse(refused: Status) -> Running {
-    Box::pin(std::future::ready(Ok(refused.into_http())))
+fn reject(error: Status) -> HandlerFuture {
+    Box::pin(std::future::ready(Ok(error.into_http())))
 }
 
-impl Future for Answering {
+impl Future for ResponseFuture {
     type Output = Result<Response<Body>, Infallible>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let told = self.told;
-        let Ok(mut response) = ready!(told.while_polling(|| self.running.as_mut().poll(context)));
-        if let Some(mark) = large::take_mark(&mut response) {
+        let profile = self.profile;
+        let Ok(mut response) = ready!(profile.scope(|| self.handler.as_mut().poll(context)));
+        if let Some(mark) = large::take_marker(&mut response) {
             let event_loop = self.services.event_loop.clone();
-            self.running = Box::pin(large::encode(event_loop, response, mark));
+            self.handler = Box::pin(large::encode(event_loop, response, mark));
             return self.poll(context);
         }
-        if let Some(body) = pieces::take_mark(&self.services.event_loop, &mut response) {
+        if let Some(body) = incremental::take_body(&self.services.event_loop, &mut response) {
             *response.body_mut() = body;
         }
-        let mut response = told.go_on(response);
-        admission::reword_too_large(&mut response);
+        let mut response = profile.wrap_stream(response);
+        admission::rewrite_too_large_error(&mut response);
         let Self { services, call, .. } = &mut *self;
         let state = services.event_loop.state();
         call.end(&state.metrics, state.limits.slow_unary, &mut response);

@@ -21,20 +21,20 @@ pub(super) async fn propose(
     fill: impl FnOnce(&mut pb::InternalRaftRequest),
 ) -> Result<Response, Status> {
     let ticket = caller.event_loop().take_ticket();
-    propose_as(ticket, caller, fill).await
+    propose_with_ticket(ticket, caller, fill).await
 }
 
 /// The same under a ticket drawn before.
-pub(super) async fn propose_as(
+pub(super) async fn propose_with_ticket(
     ticket: Ticket,
     caller: &Caller,
     fill: impl FnOnce(&mut pb::InternalRaftRequest),
 ) -> Result<Response, Status> {
-    let who = caller.identity().await.map_err(|error| status(&error))?;
-    let entry = encode(caller.state(), ticket, who.unwrap_or_default(), fill)?;
+    let identity = caller.identity().await.map_err(|error| status(&error))?;
+    let entry = encode(caller.state(), ticket, identity.unwrap_or_default(), fill)?;
     caller
         .event_loop()
-        .request_as(ticket, Request::Propose(entry))
+        .request_with_ticket(ticket, Request::Propose(entry))
         .await
         .map_err(|error| {
             if error == RequestError::Timeout {
@@ -45,14 +45,14 @@ pub(super) async fn propose_as(
 }
 
 /// Puts a request through the log without waiting for what becomes of it.
-pub(super) fn propose_unheard(
+pub(super) fn propose_detached(
     event_loop: &EventLoop,
-    who: Identity,
+    identity: Identity,
     fill: impl FnOnce(&mut pb::InternalRaftRequest),
 ) {
     let ticket = event_loop.take_ticket();
-    if let Ok(entry) = encode(event_loop.state(), ticket, who, fill) {
-        drop(event_loop.request_as(ticket, Request::Propose(entry)));
+    if let Ok(entry) = encode(event_loop.state(), ticket, identity, fill) {
+        drop(event_loop.request_with_ticket(ticket, Request::Propose(entry)));
     }
 }
 
@@ -60,14 +60,14 @@ pub(super) fn propose_unheard(
 fn encode(
     state: &ServerState,
     ticket: Ticket,
-    who: Identity,
+    identity: Identity,
     fill: impl FnOnce(&mut pb::InternalRaftRequest),
 ) -> Result<Bytes, Status> {
     let mut internal = pb::InternalRaftRequest {
         header: Some(pb::RequestHeader {
             id: ticket.0,
-            username: who.user,
-            auth_revision: who.revision,
+            username: identity.user,
+            auth_revision: identity.revision,
         }),
         ..pb::InternalRaftRequest::default()
     };

@@ -12,9 +12,9 @@ use quorate_core::mvcc::View;
 use quorate_proto::etcdserverpb as pb;
 use tonic::Status;
 
-use super::caller::Permit;
+use super::caller::ReadPermit;
+use super::incremental::LazyRangeResponse;
 use super::leader_watch::ResponseStream;
-use super::pieces::Unmade;
 use super::{kv, status};
 use crate::spans::OperationSpan;
 use crate::state::ServerState;
@@ -24,11 +24,11 @@ const FIRST_CHUNK_KEYS: i64 = 10;
 
 /// The stream's place in the range.
 #[derive(Debug)]
-struct Progress {
+struct RangeCursor {
     /// The range from the next key on, at the pinned revision.
-    rest: pb::RangeRequest,
+    remaining: pb::RangeRequest,
     /// Keys that `limit` still allows; `None` without a limit.
-    allowed: Option<i64>,
+    remaining_limit: Option<i64>,
     chunk_keys: i64,
     /// A chunk should be about as large.
     chunk_bytes: usize,
@@ -43,53 +43,55 @@ struct Progress {
 pub(super) fn chunks(
     state: &Arc<ServerState>,
     range: pb::RangeRequest,
-    permit: Permit,
+    permit: ReadPermit,
     span: Option<OperationSpan>,
-) -> ResponseStream<Unmade> {
-    let progress = Progress {
+) -> ResponseStream<LazyRangeResponse> {
+    let cursor = RangeCursor {
         _span: span,
-        ..Progress::new(range, state.limits.request_bytes_max)
+        ..RangeCursor::new(range, state.limits.request_bytes_max)
     };
-    let begun = (Arc::clone(state), progress);
+    let initial = (Arc::clone(state), cursor);
     Box::pin(stream::try_unfold(
-        begun,
-        move |(state, mut progress)| async move {
-            if progress.ended {
+        initial,
+        move |(state, mut cursor)| async move {
+            if cursor.ended {
                 return Ok(None);
             }
-            let (mut chunk, progress) = if progress.is_short(&state) {
-                let chunk = progress.next(&state.view).map_err(|error| status(&error))?;
-                (chunk, progress)
+            let (mut chunk, cursor) = if cursor.can_read_inline(&state) {
+                let chunk = cursor.next(&state.view).map_err(|error| status(&error))?;
+                (chunk, cursor)
             } else {
                 let view = state.view.clone();
-                kv::beside(move || Ok((progress.next(&view)?, progress))).await?
+                kv::run_blocking(move || Ok((cursor.next(&view)?, cursor))).await?
             };
-            permit.check_again(&state)?;
+            permit.revalidate(&state)?;
             if chunk.header.is_some() {
                 state.fill(&mut chunk.header);
             }
-            Ok(Some((chunk, (state, progress))))
+            Ok(Some((chunk, (state, cursor))))
         },
     ))
 }
 
 /// The same as messages, made whole.
-pub(super) fn make(chunks: ResponseStream<Unmade>) -> ResponseStream<pb::RangeStreamResponse> {
+pub(super) fn materialize(
+    chunks: ResponseStream<LazyRangeResponse>,
+) -> ResponseStream<pb::RangeStreamResponse> {
     Box::pin(chunks.and_then(|chunk| async {
-        let answer = kv::beside(move || Ok(chunk.make())).await?;
+        let response = kv::run_blocking(move || Ok(chunk.materialize())).await?;
         Ok(pb::RangeStreamResponse {
-            range_response: Some(answer),
+            range_response: Some(response),
         })
     }))
 }
 
-impl Progress {
+impl RangeCursor {
     fn new(range: pb::RangeRequest, chunk_bytes: usize) -> Self {
-        let has_place = range.sort_target() == pb::range_request::SortTarget::Key;
+        let is_resumable = range.sort_target() == pb::range_request::SortTarget::Key;
         Self {
-            allowed: (range.limit > 0).then_some(range.limit),
-            rest: range,
-            chunk_keys: if has_place {
+            remaining_limit: (range.limit > 0).then_some(range.limit),
+            remaining: range,
+            chunk_keys: if is_resumable {
                 FIRST_CHUNK_KEYS
             } else {
                 i64::MAX
@@ -102,42 +104,44 @@ impl Progress {
     }
 
     /// Whether the next chunk is found in less than a turn: of a past revision the first one counts the keys.
-    fn is_short(&self, state: &ServerState) -> bool {
-        let is_counted = self.first.is_some() || self.rest.revision <= 0;
+    fn can_read_inline(&self, state: &ServerState) -> bool {
+        let is_counted = self.first.is_some() || self.remaining.revision <= 0;
         is_counted && self.chunk_keys <= state.limits.inline_range_keys_max
     }
 
-    fn next(&mut self, view: &View) -> Result<Unmade, RequestError> {
-        self.rest.limit = self
-            .allowed
-            .map_or(self.chunk_keys, |allowed| allowed.min(self.chunk_keys));
+    fn next(&mut self, view: &View) -> Result<LazyRangeResponse, RequestError> {
+        self.remaining.limit = self
+            .remaining_limit
+            .map_or(self.chunk_keys, |remaining_limit| {
+                remaining_limit.min(self.chunk_keys)
+            });
         // Only the first read counts the keys.
         let mut rows = if self.first.is_none() {
-            view.list(&self.rest)?
+            view.list(&self.remaining)?
         } else {
-            view.list_uncounted(&self.rest)?
+            view.list_uncounted(&self.remaining)?
         };
         if self.first.is_none() {
             let header = rows.header();
-            if self.rest.revision <= 0 {
-                self.rest.revision = header.revision;
+            if self.remaining.revision <= 0 {
+                self.remaining.revision = header.revision;
             }
             self.first = Some((header, rows.count));
         }
-        if let Some(allowed) = &mut self.allowed {
-            *allowed -= rows.len() as i64;
+        if let Some(remaining_limit) = &mut self.remaining_limit {
+            *remaining_limit -= rows.len() as i64;
         }
-        self.ended = !rows.more || self.allowed == Some(0);
+        self.ended = !rows.more || self.remaining_limit == Some(0);
         if let (false, Some(last)) = (self.ended, rows.last_key()) {
-            self.rest.key = [last, b"\0"].concat().into();
+            self.remaining.key = [last, b"\0"].concat().into();
             self.resize(rows.encoded_len());
             (rows.more, rows.count) = (false, 0);
-            Ok(Unmade { header: None, rows })
+            Ok(LazyRangeResponse { header: None, rows })
         } else {
             self.ended = true;
             let (header, count) = self.first.take().expect("set by the first read");
             rows.count = count;
-            Ok(Unmade {
+            Ok(LazyRangeResponse {
                 header: Some(header),
                 rows,
             })
@@ -166,11 +170,11 @@ mod tests {
     use super::*;
 
     /// The keys of each chunk.
-    fn streamed(view: &View, range: pb::RangeRequest) -> Vec<Vec<String>> {
-        let mut progress = Progress::new(range, 1 << 20);
+    fn chunk_keys_of(view: &View, range: pb::RangeRequest) -> Vec<Vec<String>> {
+        let mut cursor = RangeCursor::new(range, 1 << 20);
         let mut chunks = Vec::new();
-        while !progress.ended {
-            let chunk = progress.next(view).expect("readable").make();
+        while !cursor.ended {
+            let chunk = cursor.next(view).expect("readable").materialize();
             let keys = chunk.kvs.iter();
             let keys = keys.map(|kv| String::from_utf8_lossy(&kv.key).into_owned());
             chunks.push(keys.collect());
@@ -179,7 +183,7 @@ mod tests {
     }
 
     /// Keys of which the last comes first by its revision, in a store and as they are called; and a range of all.
-    fn world() -> (Store, Vec<String>, pb::RangeRequest) {
+    fn fixture() -> (Store, Vec<String>, pb::RangeRequest) {
         let mut store = Store::new();
         let keys: Vec<String> = (0..25).map(|number| format!("k{number:02}")).collect();
         for key in keys.iter().rev() {
@@ -196,32 +200,35 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_of_keys_alone_leaves_them_as_they_are() {
-        let (store, keys, range) = world();
+    fn keys_only_stream_does_not_modify_the_store() {
+        let (store, keys, range) = fixture();
         let keys_only = pb::RangeRequest {
             keys_only: true,
             ..range
         };
         for _ in 0..2 {
-            assert_eq!(streamed(&store.view(), keys_only.clone()).concat(), keys);
+            assert_eq!(
+                chunk_keys_of(&store.view(), keys_only.clone()).concat(),
+                keys
+            );
         }
         store.check();
     }
 
     #[test]
-    fn a_stream_sorted_without_an_order_has_each_key_once() {
-        let (store, keys, range) = world();
-        let by_key = streamed(&store.view(), range.clone());
+    fn stream_with_sort_target_but_no_order_returns_each_key_once() {
+        let (store, keys, range) = fixture();
+        let by_key = chunk_keys_of(&store.view(), range.clone());
         assert_eq!((by_key.len(), by_key.concat()), (2, keys.clone()));
         let mut by_revision = pb::RangeRequest {
             sort_target: pb::range_request::SortTarget::Mod.into(),
             ..range
         };
         let newest_last: Vec<String> = keys.into_iter().rev().collect();
-        let sorted = streamed(&store.view(), by_revision.clone());
+        let sorted = chunk_keys_of(&store.view(), by_revision.clone());
         assert_eq!(sorted.concat(), newest_last);
         by_revision.limit = 12;
-        let sorted = streamed(&store.view(), by_revision);
+        let sorted = chunk_keys_of(&store.view(), by_revision);
         assert_eq!(sorted.concat(), newest_last[..12]);
     }
 }

@@ -19,13 +19,15 @@ use quorate_core::error::RequestError;
 use quorate_proto::etcdserverpb as pb;
 use tonic::Status;
 
-use super::image::{Image, PATIENCE, Piece, Taker, image};
 use super::leader_watch::ResponseStream;
+use super::snapshot_writer::{
+    SPILL_TIMEOUT, SnapshotChunk, SnapshotReceiver, StreamedSnapshot, snapshot_channel,
+};
 use super::{mismatch, status};
 use crate::event_loop::EventLoop;
 use crate::host;
 use crate::metrics::Metrics;
-use crate::state::is_answering_newer;
+use crate::state::is_v38_client;
 use crate::state::transfers::{Slot, SnapshotStream, Transfer};
 
 /// The size of a blob, etcd's.
@@ -33,29 +35,29 @@ const BLOB_BYTES: usize = 32 * 1024;
 
 /// Where an image is kept that its receiver is too slow for: beside the checkpoints, whose stale files it is removed
 /// with.
-const SPILL: &str = "db.tmp.backup";
+const SPILL_FILE_NAME: &str = "db.tmp.backup";
 
 /// The rest of an image that is being sent.
 #[derive(Debug)]
-struct Sending {
-    taker: Taker,
+struct BlobStream {
+    receiver: SnapshotReceiver,
     /// What was taken and not sent.
-    pages: Bytes,
+    buffered: Bytes,
     /// Where what is left is read from, if not from the taker.
-    rest: Option<File>,
+    spilled: Option<File>,
     remaining: u64,
     version: String,
     /// Of the moment that the image shows; for clients that know it.
     header: Option<pb::ResponseHeader>,
     ended: bool,
     /// When it was asked for.
-    began: Instant,
+    start: Instant,
     metrics: Arc<Metrics>,
 }
 
 /// Brings the image up to everything that was applied when this was called.
 pub(super) async fn checkpoint_now(event_loop: &EventLoop) -> Result<(), Status> {
-    let wanted = event_loop.state().status().applied;
+    let target_index = event_loop.state().status().applied;
     loop {
         // One that was under way answers too, and may be older than this call.
         match event_loop
@@ -63,7 +65,7 @@ pub(super) async fn checkpoint_now(event_loop: &EventLoop) -> Result<(), Status>
             .await
             .map_err(|error| status(&error))?
         {
-            Response::Checkpointed(index) if index >= wanted => return Ok(()),
+            Response::Checkpointed(index) if index >= target_index => return Ok(()),
             Response::Checkpointed(_) => {}
             _ => return Err(mismatch()),
         }
@@ -71,30 +73,30 @@ pub(super) async fn checkpoint_now(event_loop: &EventLoop) -> Result<(), Status>
 }
 
 /// The image in blobs, and their digest.
-pub(super) async fn blobs(
+pub(super) async fn stream_snapshot(
     event_loop: &EventLoop,
 ) -> Result<ResponseStream<pb::SnapshotResponse>, Status> {
-    let began = Instant::now();
+    let start = Instant::now();
     let slot = event_loop.state().snapshot_transfers.admit().await;
-    let Image {
-        revision, taker, ..
-    } = make_image(event_loop).await?;
+    let StreamedSnapshot {
+        revision, receiver, ..
+    } = start_snapshot(event_loop).await?;
     let state = event_loop.state();
-    let header = is_answering_newer().then(|| state.header(revision.0));
-    let sending = Sending {
-        taker,
-        pages: Bytes::new(),
-        rest: None,
+    let header = is_v38_client().then(|| state.header(revision.0));
+    let blob_stream = BlobStream {
+        receiver,
+        buffered: Bytes::new(),
+        spilled: None,
         remaining: 0,
         version: state.status().cluster_version.clone().unwrap_or_default(),
         header,
         ended: false,
-        began,
+        start,
         metrics: Arc::clone(&state.metrics),
     };
-    let messages = stream::try_unfold(sending, |mut sending| async move {
-        let message = sending.next().await?;
-        Ok(message.map(|message| (message, sending)))
+    let messages = stream::try_unfold(blob_stream, |mut blob_stream| async move {
+        let message = blob_stream.next().await?;
+        Ok(message.map(|message| (message, blob_stream)))
     });
     *slot.lock().await = Transfer::new(Some(messages.boxed()));
     Ok(Box::pin(stream::try_unfold(slot, |slot| async move {
@@ -117,31 +119,31 @@ async fn next_message(slot: &Slot<SnapshotStream>) -> Result<Option<pb::Snapshot
 }
 
 /// Has an image made of what is applied now, when it is its turn.
-pub(crate) async fn make_image(event_loop: &EventLoop) -> Result<Image, Status> {
+pub(crate) async fn start_snapshot(event_loop: &EventLoop) -> Result<StreamedSnapshot, Status> {
     let state = event_loop.state();
-    let turn = Arc::clone(&state.backup_turn).acquire_owned().await;
-    let turn = turn.expect("turns are taken as long as there is a server");
-    let job = image_now(event_loop).await?;
+    let permit = Arc::clone(&state.backup_permit).acquire_owned().await;
+    let permit = permit.expect("turns are taken as long as there is a server");
+    let job = pin_applied_state(event_loop).await?;
     let (index, revision) = (job.index(), job.revision());
-    let (maker, taker) = image(
+    let (writer, receiver) = snapshot_channel(
         job,
-        state.database.with_file_name(SPILL),
-        PATIENCE,
+        state.database.with_file_name(SPILL_FILE_NAME),
+        SPILL_TIMEOUT,
         Arc::clone(&state.metrics),
     );
     let started = host::start_background("backup", move || {
-        maker.run();
-        drop(turn);
+        writer.run();
+        drop(permit);
     });
-    started.map_err(|error| unmade(&error.to_string()))?;
-    Ok(Image {
+    started.map_err(|error| snapshot_error(&error.to_string()))?;
+    Ok(StreamedSnapshot {
         index,
         revision,
-        taker,
+        receiver,
     })
 }
 
-pub(super) async fn image_now(event_loop: &EventLoop) -> Result<SharedJob, Status> {
+pub(super) async fn pin_applied_state(event_loop: &EventLoop) -> Result<SharedJob, Status> {
     match event_loop
         .request(Request::Image)
         .await
@@ -152,39 +154,41 @@ pub(super) async fn image_now(event_loop: &EventLoop) -> Result<SharedJob, Statu
     }
 }
 
-impl Sending {
+impl BlobStream {
     /// The next message; none after the digest.
     async fn next(&mut self) -> Result<Option<pb::SnapshotResponse>, Status> {
         if self.ended {
             return Ok(None);
         }
         loop {
-            if !self.pages.is_empty() {
-                let blob = self.pages.split_to(self.pages.len().min(BLOB_BYTES));
+            if !self.buffered.is_empty() {
+                let blob = self.buffered.split_to(self.buffered.len().min(BLOB_BYTES));
                 self.remaining -= blob.len() as u64;
                 return Ok(Some(self.message(blob)));
             }
             if self.remaining > 0
-                && let Some(rest) = &mut self.rest
+                && let Some(spilled) = &mut self.spilled
             {
                 let length = self.remaining.min(BLOB_BYTES as u64);
                 let mut blob = vec![0; usize::try_from(length).expect("a blob is small")];
-                rest.read_exact(&mut blob).map_err(|it| unreadable(&it))?;
-                self.pages = blob.into();
+                spilled
+                    .read_exact(&mut blob)
+                    .map_err(|it| spill_read_error(&it))?;
+                self.buffered = blob.into();
                 continue;
             }
-            match self.taker.next().await {
-                Some(Piece::Length(length)) => self.remaining = length,
-                Some(Piece::Pages(pages)) => self.pages = pages,
-                Some(Piece::Rest(rest)) => self.rest = Some(rest),
-                Some(Piece::Digest(digest)) => {
+            match self.receiver.next().await {
+                Some(SnapshotChunk::Length(length)) => self.remaining = length,
+                Some(SnapshotChunk::Data(data)) => self.buffered = data,
+                Some(SnapshotChunk::Spilled(spilled)) => self.spilled = Some(spilled),
+                Some(SnapshotChunk::Digest(digest)) => {
                     self.ended = true;
-                    let took = self.began.elapsed();
+                    let took = self.start.elapsed();
                     self.metrics.work.image_sent.observe(took);
                     return Ok(Some(self.message(Bytes::copy_from_slice(&digest))));
                 }
-                Some(Piece::Failed(reason)) => return Err(unmade(&reason)),
-                None => return Err(unmade("the snapshot writer stopped unexpectedly")),
+                Some(SnapshotChunk::Failed(reason)) => return Err(snapshot_error(&reason)),
+                None => return Err(snapshot_error("the snapshot writer stopped unexpectedly")),
             }
         }
     }
@@ -199,11 +203,11 @@ impl Sending {
     }
 }
 
-fn unreadable(error: &io::Error) -> Status {
-    unmade(&error.to_string())
+fn spill_read_error(error: &io::Error) -> Status {
+    snapshot_error(&error.to_string())
 }
 
-fn unmade(reason: &str) -> Status {
+fn snapshot_error(reason: &str) -> Status {
     status(&RequestError::Other(
         format!("quorate: cannot create the snapshot: {reason}").into(),
     ))

@@ -24,7 +24,7 @@ use tonic::body::Body;
 
 use super::caller::Caller;
 use super::framing::{prefix, trailers};
-use super::{Answering, Running, Services, kv, refuse};
+use super::{HandlerFuture, ResponseFuture, Services, kv, reject};
 use crate::rpc::Rpc;
 
 /// What a request is answered with.
@@ -33,7 +33,7 @@ pub(crate) enum Reply {
     /// One message with its prefix, and the status OK.
     Message(Bytes),
     /// Anything else.
-    Whole(Response<Body>),
+    Http(Response<Body>),
 }
 
 /// Answers `Range`.
@@ -44,7 +44,7 @@ pub(crate) fn range(
     >,
 ) -> impl Future<Output = Reply> + Send {
     let serve = |caller, range| kv::range(caller, range, false);
-    answer(services, Rpc::Range, request, serve)
+    serve_unary(services, Rpc::Range, request, serve)
 }
 
 /// Answers `Put`.
@@ -54,7 +54,7 @@ pub(crate) fn put(
         Request<impl http_body::Body<Data = Bytes, Error = Status> + Send + Unpin + 'static>,
     >,
 ) -> impl Future<Output = Reply> + Send {
-    answer(services, Rpc::Put, request, kv::put)
+    serve_unary(services, Rpc::Put, request, kv::put)
 }
 
 /// Answers `Txn`.
@@ -64,11 +64,11 @@ pub(crate) fn txn(
         Request<impl http_body::Body<Data = Bytes, Error = Status> + Send + Unpin + 'static>,
     >,
 ) -> impl Future<Output = Reply> + Send {
-    answer(services, Rpc::Txn, request, kv::txn)
+    serve_unary(services, Rpc::Txn, request, kv::txn)
 }
 
 /// Answers a call of the KV service; one that is compressed or traced is left to the stubs.
-async fn answer<B, Q, A, F>(
+async fn serve_unary<B, Q, A, F>(
     services: Arc<Services>,
     rpc: Rpc,
     mut request: Box<Request<B>>,
@@ -80,56 +80,61 @@ where
     A: Message + Unpin + 'static,
     F: Future<Output = Result<tonic::Response<A>, Status>>,
 {
-    let (mut call, told, admitted) = services.admit(Some(rpc), &mut request);
+    let (mut call, profile, admitted) = services.admit(Some(rpc), &mut request);
     let state = services.event_loop.state();
-    let running: Running = 'unusual: {
-        if let Err(refused) = admitted {
-            break 'unusual refuse(refused);
+    let handler: HandlerFuture = 'unusual: {
+        if let Err(error) = admitted {
+            break 'unusual reject(error);
         }
-        if call.is_traced() || metadata::find(request.headers(), compression::ACCEPTED).is_some() {
+        if call.is_traced()
+            || metadata::find(request.headers(), compression::ACCEPT_ENCODING).is_some()
+        {
             break 'unusual services.route(request.map(Body::new));
         }
-        let message = match read(request.body_mut(), state.limits.receive_bytes_max()).await {
+        let message = match read_message(request.body_mut(), state.limits.receive_bytes_max()).await
+        {
             Ok(message) => message,
-            Err(taken) => break 'unusual services.route(request.map(|rest| taken.before(rest))),
+            Err(consumed) => {
+                break 'unusual services.route(request.map(|rest| consumed.prepend_to(rest)));
+            }
         };
-        let caller = Caller::of_parts(
+        let caller = Caller::from_parts(
             &services.event_loop,
             request.headers(),
             request.extensions(),
         );
         drop(request);
         let mut serving = pin!(serve(caller, message));
-        let served = poll_fn(|context| told.while_polling(|| serving.as_mut().poll(context))).await;
+        let served = poll_fn(|context| profile.scope(|| serving.as_mut().poll(context))).await;
         // Answers that are large, or made while they are sent, are marked.
-        if let Ok(answer) = &served
-            && answer.extensions().is_empty()
-            && let Ok(framed) = encode(answer.get_ref())
+        if let Ok(reply) = &served
+            && reply.extensions().is_empty()
+            && let Ok(framed) = encode(reply.get_ref())
         {
             call.end_with(&state.metrics, state.limits.slow_unary, 0);
             return Reply::Message(framed);
         }
         Box::pin(ready(Ok(served.map_or_else(Status::into_http, respond))))
     };
-    let answering = Answering {
+    let future = ResponseFuture {
         services,
         call,
-        told,
-        running,
+        profile,
+        handler,
     };
-    let Ok(response) = answering.await;
-    Reply::Whole(response)
+    let Ok(response) = future.await;
+    Reply::Http(response)
 }
 
 /// What was read of a body that is no single plain message.
-struct Taken {
+struct ConsumedFrames {
     frames: Vec<Result<Frame<Bytes>, Status>>,
     has_ended: bool,
 }
 
-impl Taken {
+impl ConsumedFrames {
     /// The body as if nothing had been read.
-    fn before(
+    fn prepend_to(
         self,
         rest: impl http_body::Body<Data = Bytes, Error = Status> + Send + 'static,
     ) -> Body {
@@ -143,18 +148,18 @@ impl Taken {
 }
 
 /// The message, if the body is exactly one, plain and not too long.
-async fn read<Q: Fields>(
+async fn read_message<Q: Fields>(
     body: &mut (impl http_body::Body<Data = Bytes, Error = Status> + Unpin),
     bytes_max: usize,
-) -> Result<Q, Taken> {
+) -> Result<Q, ConsumedFrames> {
     // A copy: a view would keep the connection's whole buffer for as long as the call waits.
     let mut framed = Vec::new();
-    let (has_ended, unusual) = loop {
+    let (has_ended, last_frame) = loop {
         match body.frame().await.map(|frame| frame.map(Frame::into_data)) {
             None => break (true, None),
             Some(Ok(Ok(data))) => framed.extend_from_slice(&data),
             Some(Ok(Err(trailers))) => break (false, Some(Ok(trailers))),
-            Some(Err(broken)) => break (false, Some(Err(broken))),
+            Some(Err(error)) => break (false, Some(Err(error))),
         }
         if let Some((is_compressed, len)) = frame_header(&framed)
             && (is_compressed || len > bytes_max || framed.len() - FRAME_HEADER_BYTES > len)
@@ -174,15 +179,15 @@ async fn read<Q: Fields>(
     }
     let frames = [Ok(Frame::data(framed))]
         .into_iter()
-        .chain(unusual)
+        .chain(last_frame)
         .collect();
-    Err(Taken { frames, has_ended })
+    Err(ConsumedFrames { frames, has_ended })
 }
 
-fn respond<A: Message + Unpin + 'static>(answer: tonic::Response<A>) -> Response<Body> {
-    let (metadata, message, marks) = answer.into_parts();
-    let mut response = Response::new(Body::new(Single::Message(message)));
-    *response.extensions_mut() = marks;
+fn respond<A: Message + Unpin + 'static>(reply: tonic::Response<A>) -> Response<Body> {
+    let (metadata, message, extensions) = reply.into_parts();
+    let mut response = Response::new(Body::new(UnaryBody::Message(message)));
+    *response.extensions_mut() = extensions;
     *response.headers_mut() = metadata.into_headers();
     let grpc = const { HeaderValue::from_static("application/grpc") };
     response.headers_mut().insert(CONTENT_TYPE, grpc);
@@ -190,13 +195,13 @@ fn respond<A: Message + Unpin + 'static>(answer: tonic::Response<A>) -> Response
 }
 
 /// A body of one message, by what comes next. It is encoded when it is read: a large one is read on another thread.
-enum Single<A> {
+enum UnaryBody<A> {
     Message(A),
     Trailers,
     End,
 }
 
-impl<A: Message + Unpin> http_body::Body for Single<A> {
+impl<A: Message + Unpin> http_body::Body for UnaryBody<A> {
     type Data = Bytes;
     type Error = Status;
 
@@ -207,7 +212,7 @@ impl<A: Message + Unpin> http_body::Body for Single<A> {
         let (frame, next) = match &*self {
             Self::Message(message) => match encode(message) {
                 Ok(framed) => (Frame::data(framed), Self::Trailers),
-                Err(refused) => (Frame::trailers(trailers(Some(&refused))), Self::End),
+                Err(error) => (Frame::trailers(trailers(Some(&error))), Self::End),
             },
             Self::Trailers => (Frame::trailers(trailers(None)), Self::End),
             Self::End => return Poll::Ready(None),
@@ -252,7 +257,7 @@ mod tests {
         }
     }
 
-    async fn on_the_wire(response: Response<Body>) -> impl PartialEq + std::fmt::Debug {
+    async fn wire_format(response: Response<Body>) -> impl PartialEq + std::fmt::Debug {
         let (head, body) = response.into_parts();
         let body = body.collect().await.expect("answers end with a status");
         (
@@ -264,26 +269,26 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_plain_message_is_read_however_it_is_cut() {
+    async fn message_is_read_across_any_frame_boundaries() {
         let framed = encode(&get("key")).unwrap();
         for frame_bytes in 1..=framed.len() {
             let mut body = body(&framed, frame_bytes, Some(Ok(Frame::data(Bytes::new()))));
-            assert_eq!(read(&mut body, 100).await.ok(), Some(get("key")));
+            assert_eq!(read_message(&mut body, 100).await.ok(), Some(get("key")));
         }
     }
 
     #[tokio::test]
-    async fn the_rest_of_a_message_that_is_too_long_is_not_waited_for() {
+    async fn oversized_message_falls_back_without_waiting_for_its_body() {
         let prefix = Frame::data(Bytes::copy_from_slice(&prefix(101).unwrap()));
         let frames = stream::iter([Ok::<_, Status>(prefix)]).chain(stream::pending());
         let mut body = Body::new(StreamBody::new(frames));
-        let read = read::<pb::RangeRequest>(&mut body, 100);
-        let read = futures_util::FutureExt::now_or_never(read);
-        assert!(matches!(read, Some(Err(_))));
+        let result = read_message::<pb::RangeRequest>(&mut body, 100);
+        let result = futures_util::FutureExt::now_or_never(result);
+        assert!(matches!(result, Some(Err(_))));
     }
 
     #[tokio::test]
-    async fn every_body_is_answered_as_the_stubs_answer_it() {
+    async fn fast_path_matches_the_stubs_for_every_body() {
         let services = Arc::new(Services::new(event_loop()));
         let good = encode(&get("key")).unwrap();
         let mut bodies = vec![
@@ -312,7 +317,7 @@ mod tests {
                     request.body(body(bytes, frame_bytes, ending())).unwrap()
                 };
                 let direct = match range(Arc::clone(&services), Box::new(request())).await {
-                    Reply::Whole(response) => response,
+                    Reply::Http(response) => response,
                     Reply::Message(framed) => {
                         let body = body(
                             &framed,
@@ -323,10 +328,10 @@ mod tests {
                         head.body(body).unwrap()
                     }
                 };
-                let Ok(by_stubs) = services.call(request()).await;
+                let Ok(via_stubs) = services.call(request()).await;
                 assert_eq!(
-                    on_the_wire(direct).await,
-                    on_the_wire(by_stubs).await,
+                    wire_format(direct).await,
+                    wire_format(via_stubs).await,
                     "{bytes:?} by {frame_bytes}"
                 );
             }

@@ -22,7 +22,7 @@ use super::admission;
 use super::caller::Caller;
 use super::leader_watch::{ResponseStream, until_leaderless};
 use crate::event_loop::EventLoop;
-use crate::spans::{Inside, OperationSpan};
+use crate::spans::{OperationSpan, TraceContext};
 
 /// The service.
 #[derive(Clone, Debug)]
@@ -38,19 +38,19 @@ impl watch_server::Watch for Watch {
         &self,
         request: Request<Streaming<pb::WatchRequest>>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        let caller = Caller::of(&self.event_loop, &request);
+        let caller = Caller::from_request(&self.event_loop, &request);
         let requires_leader = admission::requires_leader(request.metadata().as_ref());
-        let traced = Traced {
-            inside: Inside::of(&request),
-            asked: VecDeque::new(),
-            running: BTreeMap::new(),
+        let spans = WatchSpans {
+            trace: TraceContext::of(&request),
+            pending: VecDeque::new(),
+            active: BTreeMap::new(),
         };
-        let watches = Watches {
+        let watches = WatchSession {
             id: self.event_loop.watches(|watches| watches.open()),
             requests: Some(request.into_inner()),
             caller,
-            checking: None,
-            traced,
+            pending_auth: None,
+            spans,
         };
         Ok(Response::new(until_leaderless(
             self.event_loop.state(),
@@ -61,74 +61,74 @@ impl watch_server::Watch for Watch {
 }
 
 /// The watches of one call.
-struct Watches {
+struct WatchSession {
     id: StreamId,
     /// None once the client has said everything; the server goes on until it leaves.
     requests: Option<Streaming<pb::WatchRequest>>,
     caller: Caller,
     /// A creation of which is not known yet whether it is allowed.
-    checking: Option<Checking>,
-    traced: Traced,
+    pending_auth: Option<AuthFuture>,
+    spans: WatchSpans,
 }
 
 /// The spans of the watches of one call, if it is traced: each lasts as long as its watch.
-struct Traced {
-    inside: Inside,
+struct WatchSpans {
+    trace: TraceContext,
     /// Of creations that were not answered yet; they are in turn.
-    asked: VecDeque<OperationSpan>,
-    running: BTreeMap<i64, OperationSpan>,
+    pending: VecDeque<OperationSpan>,
+    active: BTreeMap<i64, OperationSpan>,
 }
 
-impl Traced {
+impl WatchSpans {
     fn on_creation(&mut self, create: &pb::WatchCreateRequest) {
-        self.asked.extend(self.inside.begin(create));
+        self.pending.extend(self.trace.begin(create));
     }
 
     fn on_response(&mut self, response: &pb::WatchResponse) {
         if response.created
-            && let Some(span) = self.asked.pop_front()
+            && let Some(span) = self.pending.pop_front()
             && !response.canceled
         {
-            self.running.insert(response.watch_id, span);
+            self.active.insert(response.watch_id, span);
         } else if response.canceled {
-            self.running.remove(&response.watch_id);
+            self.active.remove(&response.watch_id);
         }
     }
 }
 
-type Checking =
+type AuthFuture =
     Pin<Box<dyn Future<Output = (pb::WatchCreateRequest, Result<(), RequestError>)> + Send>>;
 
 /// Whether a watch may be made. etcd shows four errors only.
-async fn check(
+async fn authorize_create(
     caller: Caller,
     create: pb::WatchCreateRequest,
 ) -> (pb::WatchCreateRequest, Result<(), RequestError>) {
-    let permitted = caller.identity().await.and_then(|who| {
+    let permitted = caller.identity().await.and_then(|identity| {
         let rules = caller.state().guard.rules.rules();
-        permit_watch(&rules, &who.unwrap_or_default(), &create)
+        permit_watch(&rules, &identity.unwrap_or_default(), &create)
     });
-    let shown = permitted.map_err(|error| match error {
+    let result = permitted.map_err(|error| match error {
         RequestError::InvalidAuthToken
         | RequestError::AuthOldRevision
         | RequestError::UserEmpty => error,
         _ => RequestError::PermissionDenied,
     });
-    (create, shown)
+    (create, result)
 }
 
-impl Watches {
+impl WatchSession {
     /// Hands over requests until there are none or the hub must be pulled first.
-    fn take_requests(&mut self, context: &mut Context<'_>) -> Result<(), Status> {
+    fn poll_requests(&mut self, context: &mut Context<'_>) -> Result<(), Status> {
         loop {
-            if let Some(checking) = &mut self.checking {
-                let Poll::Ready((create, permitted)) = checking.as_mut().poll(context) else {
+            if let Some(pending_auth) = &mut self.pending_auth {
+                let Poll::Ready((create, permitted)) = pending_auth.as_mut().poll(context) else {
                     break;
                 };
-                self.checking = None;
+                self.pending_auth = None;
                 self.caller.event_loop().watches(|watches| match permitted {
-                    Ok(()) => watches.handle(self.id, creation(create)),
-                    Err(error) => watches.refuse(self.id, &create, &error),
+                    Ok(()) => watches.handle(self.id, create_request(create)),
+                    Err(error) => watches.reject(self.id, &create, &error),
                 });
             }
             let Some(requests) = &mut self.requests else {
@@ -141,12 +141,12 @@ impl Watches {
             match Pin::new(requests).poll_next(context) {
                 Poll::Pending => break,
                 Poll::Ready(Some(request)) => {
-                    let request = request.inspect_err(|broken| {
-                        if broken.code() != Code::Cancelled {
+                    let request = request.inspect_err(|stream_error| {
+                        if stream_error.code() != Code::Cancelled {
                             event_loop.state().metrics.thread().watch_broken.increment();
                         }
                     })?;
-                    self.take(request);
+                    self.handle_request(request);
                 }
                 Poll::Ready(None) => self.requests = None,
             }
@@ -155,16 +155,16 @@ impl Watches {
     }
 }
 
-impl Watches {
+impl WatchSession {
     /// The next response, or a note to wake the stream when there may be one.
-    fn next(&self, context: &Context<'_>) -> Option<pb::WatchResponse> {
+    fn next_response(&self, context: &Context<'_>) -> Option<pb::WatchResponse> {
         let event_loop = self.caller.event_loop();
-        let began = Instant::now();
+        let start = Instant::now();
         let mut response = event_loop.watches(|watches| watches.next(self.id, context.waker()))?;
         let (events, is_control) = (response.events.len(), response.created || response.canceled);
         let state = event_loop.state();
         let metrics = state.metrics.thread();
-        metrics.watch_answered(events, is_control, began.elapsed());
+        metrics.record_watch_response(events, is_control, start.elapsed());
         if let Some(header) = &mut response.header {
             let filled = state.header_without_revision();
             *header = pb::ResponseHeader {
@@ -175,9 +175,9 @@ impl Watches {
         Some(response)
     }
 
-    fn take(&mut self, request: pb::WatchRequest) {
+    fn handle_request(&mut self, request: pb::WatchRequest) {
         if let Some(RequestUnion::CreateRequest(create)) = &request.request_union {
-            self.traced.on_creation(create);
+            self.spans.on_creation(create);
         }
         let event_loop = self.caller.event_loop();
         let is_enabled = event_loop.state().guard.rules.is_enabled();
@@ -186,29 +186,29 @@ impl Watches {
             Some(RequestUnion::CreateRequest(create))
                 if is_enabled && create.start_revision >= 0 =>
             {
-                self.checking = Some(Box::pin(check(self.caller.clone(), create)));
+                self.pending_auth = Some(Box::pin(authorize_create(self.caller.clone(), create)));
             }
             _ => event_loop.watches(|watches| watches.handle(self.id, request)),
         }
     }
 }
 
-fn creation(create: pb::WatchCreateRequest) -> pb::WatchRequest {
+fn create_request(create: pb::WatchCreateRequest) -> pb::WatchRequest {
     pb::WatchRequest {
         request_union: Some(RequestUnion::CreateRequest(create)),
     }
 }
 
-impl Stream for Watches {
+impl Stream for WatchSession {
     type Item = Result<pb::WatchResponse, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        if let Err(broken) = self.take_requests(context) {
-            return Poll::Ready(Some(Err(broken)));
+        if let Err(error) = self.poll_requests(context) {
+            return Poll::Ready(Some(Err(error)));
         }
-        match self.next(context) {
+        match self.next_response(context) {
             Some(response) => {
-                self.traced.on_response(&response);
+                self.spans.on_response(&response);
                 Poll::Ready(Some(Ok(response)))
             }
             None => Poll::Pending,
@@ -216,7 +216,7 @@ impl Stream for Watches {
     }
 }
 
-impl Drop for Watches {
+impl Drop for WatchSession {
     fn drop(&mut self) {
         self.caller
             .event_loop()

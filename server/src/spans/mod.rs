@@ -15,11 +15,12 @@ mod operations;
 mod otlp;
 
 #[cfg(not(madsim))]
-pub use self::operations::{Inside, OperationSpan, Streamed};
+pub use self::operations::{OperationSpan, StreamedRange, TraceContext};
 #[cfg(not(madsim))]
-pub use self::otlp::{CallSpan, Spans};
+pub use self::otlp::{CallSpan, CallTracer};
 #[cfg(madsim)]
-pub use self::simulated::{CallSpan, Inside, OperationSpan, Spans, Streamed};
+pub use self::simulated::{CallSpan, CallTracer, OperationSpan, StreamedRange, TraceContext};
+pub use crate::compat::spans::*;
 
 #[cfg(madsim)]
 mod simulated {
@@ -28,9 +29,9 @@ mod simulated {
 
     /// There is none.
     #[derive(Debug)]
-    pub enum Spans {}
+    pub enum CallTracer {}
 
-    impl Spans {
+    impl CallTracer {
         /// Cannot be called.
         pub fn begin(&self, _: &str, _: &HeaderMap) -> Option<Box<CallSpan>> {
             match *self {}
@@ -48,16 +49,16 @@ mod simulated {
         }
 
         /// Cannot be called.
-        pub fn inside(&self) -> Inside {
+        pub fn inside(&self) -> TraceContext {
             match *self {}
         }
     }
 
     /// Nowhere.
     #[derive(Clone, Copy, Debug)]
-    pub struct Inside;
+    pub struct TraceContext;
 
-    impl Inside {
+    impl TraceContext {
         /// Nowhere.
         pub fn of<T>(_: &tonic::Request<T>) -> Self {
             Self
@@ -82,5 +83,5 @@ mod simulated {
 
     /// A range that is answered in pieces.
     #[derive(Debug)]
-    pub struct Streamed<'a>(pub &'a pb::RangeRequest);
+    pub struct StreamedRange<'a>(pub &'a pb::RangeRequest);
 }

@@ -9,9 +9,9 @@ use quorate_proto::etcdserverpb::request_op::Request as Operation;
 
 /// The place of a call in its trace, which its request carries through the service.
 #[derive(Clone, Debug, Default)]
-pub struct Inside(Option<Box<(SdkTracer, Context)>>);
+pub struct TraceContext(Option<Box<(SdkTracer, Context)>>);
 
-impl Inside {
+impl TraceContext {
     pub(super) fn new(tracer: SdkTracer, context: Context) -> Self {
         Self(Some(Box::new((tracer, context))))
     }
@@ -22,10 +22,10 @@ impl Inside {
     }
 
     /// Begins a span. It ends when it is dropped.
-    pub fn begin(&self, what: &impl Described) -> Option<OperationSpan> {
+    pub fn begin(&self, request: &impl TracedRequest) -> Option<OperationSpan> {
         let (tracer, context) = &**self.0.as_ref()?;
-        let (name, facts) = what.describe();
-        let builder = tracer.span_builder(name).with_attributes(facts);
+        let (name, attributes) = request.describe();
+        let builder = tracer.span_builder(name).with_attributes(attributes);
         Some(OperationSpan(tracer.build_with_context(builder, context)))
     }
 }
@@ -42,26 +42,26 @@ impl OperationSpan {
 }
 
 /// A request that has a span of its own.
-pub trait Described {
+pub trait TracedRequest {
     /// The name of its span, and what it says of the request.
     fn describe(&self) -> (&'static str, Vec<KeyValue>);
 }
 
 /// A range that is answered in pieces.
 #[derive(Debug)]
-pub struct Streamed<'a>(pub &'a pb::RangeRequest);
+pub struct StreamedRange<'a>(pub &'a pb::RangeRequest);
 
-impl Described for Streamed<'_> {
+impl TracedRequest for StreamedRange<'_> {
     fn describe(&self) -> (&'static str, Vec<KeyValue>) {
         ("range_streaming", range(self.0))
     }
 }
 
-impl Described for pb::RangeRequest {
+impl TracedRequest for pb::RangeRequest {
     fn describe(&self) -> (&'static str, Vec<KeyValue>) {
-        let mut facts = range(self);
-        facts.push(KeyValue::new("keys_only", self.keys_only));
-        ("range", facts)
+        let mut attributes = range(self);
+        attributes.push(KeyValue::new("keys_only", self.keys_only));
+        ("range", attributes)
     }
 }
 
@@ -75,33 +75,37 @@ fn range(range: &pb::RangeRequest) -> Vec<KeyValue> {
     ]
 }
 
-impl Described for pb::PutRequest {
+impl TracedRequest for pb::PutRequest {
     fn describe(&self) -> (&'static str, Vec<KeyValue>) {
         ("put", vec![KeyValue::new("key", text(&self.key))])
     }
 }
 
-impl Described for pb::DeleteRangeRequest {
+impl TracedRequest for pb::DeleteRangeRequest {
     fn describe(&self) -> (&'static str, Vec<KeyValue>) {
-        let facts = vec![
+        let attributes = vec![
             KeyValue::new("range_begin", text(&self.key)),
             KeyValue::new("range_end", text(&self.range_end)),
         ];
-        ("delete_range", facts)
+        ("delete_range", attributes)
     }
 }
 
-impl Described for pb::TxnRequest {
+impl TracedRequest for pb::TxnRequest {
     fn describe(&self) -> (&'static str, Vec<KeyValue>) {
         let mut compared = self.compare.iter().map(|compare| &*compare.key);
-        let operations = || self.success.iter().filter_map(|one| one.request.as_ref());
+        let operations = || {
+            self.success
+                .iter()
+                .filter_map(|operation| operation.request.as_ref())
+        };
         let key = operations().map(key).find(|key| !key.is_empty());
-        let lease = operations().find_map(|one| match one {
+        let lease = operations().find_map(|operation| match operation {
             Operation::RequestPut(put) => Some(put.lease),
             _ => None,
         });
         let compared = compared.find(|key| !key.is_empty());
-        let facts = vec![
+        let attributes = vec![
             KeyValue::new("compare_first_key", compared.map(text).unwrap_or_default()),
             KeyValue::new("success_first_key", key.map(text).unwrap_or_default()),
             KeyValue::new("success_first_type", operations().next().map_or("", kind)),
@@ -111,7 +115,7 @@ impl Described for pb::TxnRequest {
             KeyValue::new("failure_len", self.failure.len() as i64),
             KeyValue::new("read_only", is_read_only(self)),
         ];
-        ("txn", facts)
+        ("txn", attributes)
     }
 }
 
@@ -133,38 +137,38 @@ fn kind(operation: &Operation) -> &'static str {
     }
 }
 
-impl Described for pb::CompactionRequest {
+impl TracedRequest for pb::CompactionRequest {
     fn describe(&self) -> (&'static str, Vec<KeyValue>) {
-        let facts = vec![
+        let attributes = vec![
             KeyValue::new("is_physical", self.physical),
             KeyValue::new("rev", self.revision),
         ];
-        ("compact", facts)
+        ("compact", attributes)
     }
 }
 
-impl Described for pb::LeaseGrantRequest {
+impl TracedRequest for pb::LeaseGrantRequest {
     /// The id follows when it is known.
     fn describe(&self) -> (&'static str, Vec<KeyValue>) {
         ("lease_grant", vec![KeyValue::new("ttl", self.ttl)])
     }
 }
 
-impl Described for pb::LeaseRevokeRequest {
+impl TracedRequest for pb::LeaseRevokeRequest {
     fn describe(&self) -> (&'static str, Vec<KeyValue>) {
         ("lease_revoke", vec![KeyValue::new("id", self.id)])
     }
 }
 
-impl Described for pb::LeaseKeepAliveRequest {
+impl TracedRequest for pb::LeaseKeepAliveRequest {
     fn describe(&self) -> (&'static str, Vec<KeyValue>) {
         ("lease_renew", vec![KeyValue::new("id", self.id)])
     }
 }
 
-impl Described for pb::WatchCreateRequest {
+impl TracedRequest for pb::WatchCreateRequest {
     fn describe(&self) -> (&'static str, Vec<KeyValue>) {
-        let facts = vec![
+        let attributes = vec![
             KeyValue::new("key", text(&self.key)),
             KeyValue::new("range_end", text(&self.range_end)),
             KeyValue::new("start_rev", self.start_revision),
@@ -172,7 +176,7 @@ impl Described for pb::WatchCreateRequest {
             KeyValue::new("prev_kv", self.prev_kv),
             KeyValue::new("fragment", self.fragment),
         ];
-        ("watch", facts)
+        ("watch", attributes)
     }
 }
 

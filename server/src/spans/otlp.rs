@@ -16,28 +16,28 @@ use opentelemetry_sdk::trace::{Sampler, SdkTracer, SdkTracerProvider, Span};
 use tokio::sync::oneshot;
 use tonic::Code;
 
-use super::Inside;
+use super::TraceContext;
 use crate::config::Tracing;
 
 /// What a member waits at its end for the last spans to leave.
-const FLUSH_MAX: Duration = Duration::from_secs(2);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The header with the caller's context.
-const PARENT: &str = "traceparent";
+const TRACEPARENT_HEADER: &str = "traceparent";
 
 /// The way to the collector.
 #[derive(Debug)]
-pub struct Spans {
+pub struct CallTracer {
     tracer: SdkTracer,
     provider: SdkTracerProvider,
     propagator: TraceContextPropagator,
     /// Whether a call is traced only if its caller says so.
-    by_caller_only: bool,
+    requires_parent: bool,
     /// Ends the thread of the connection when it goes.
     _connection: oneshot::Sender<()>,
 }
 
-impl Spans {
+impl CallTracer {
     /// Opens the way; it connects when there is something to send.
     ///
     /// # Errors
@@ -49,7 +49,7 @@ impl Spans {
             .build()
             .map_err(|error| failed(&error))?;
         let exporter = {
-            let _inside = runtime.enter();
+            let _runtime_guard = runtime.enter();
             SpanExporter::builder()
                 .with_tonic()
                 .with_endpoint(format!("http://{}", config.address))
@@ -78,14 +78,14 @@ impl Spans {
             tracer: provider.tracer("quorate"),
             provider,
             propagator: TraceContextPropagator::new(),
-            by_caller_only: config.sampled_of_a_million == 0,
+            requires_parent: config.sampled_of_a_million == 0,
             _connection: connection,
         })
     }
 
     /// The span of a call that begins, if it is to be traced.
     pub fn begin(&self, path: &str, headers: &HeaderMap) -> Option<Box<CallSpan>> {
-        if self.by_caller_only && !headers.contains_key(PARENT) {
+        if self.requires_parent && !headers.contains_key(TRACEPARENT_HEADER) {
             return None;
         }
         let caller = self
@@ -110,7 +110,7 @@ impl Spans {
 
     /// Sends what waits, for a moment.
     pub fn close(&self) {
-        if let Err(error) = self.provider.shutdown_with_timeout(FLUSH_MAX) {
+        if let Err(error) = self.provider.shutdown_with_timeout(FLUSH_TIMEOUT) {
             tracing::warn!(
                 %error,
                 "cannot flush trace spans at shutdown; the last spans may be lost"
@@ -154,18 +154,18 @@ impl CallSpan {
     }
 
     /// Where the spans of what it does belong.
-    pub fn inside(&self) -> Inside {
+    pub fn inside(&self) -> TraceContext {
         let context = Context::new().with_remote_span_context(self.span.span_context().clone());
-        Inside::new(self.tracer.clone(), context)
+        TraceContext::new(self.tracer.clone(), context)
     }
 }
 
 impl Drop for CallSpan {
     fn drop(&mut self) {
-        let name = canonical(self.code);
+        let name = code_name(self.code);
         self.span
             .set_attribute(KeyValue::new("rpc.response.status_code", name));
-        if is_servers_fault(self.code) {
+        if is_server_error(self.code) {
             self.span.set_status(Status::error(name));
         }
         self.span.end();
@@ -173,7 +173,7 @@ impl Drop for CallSpan {
 }
 
 /// What a caller asks wrongly is no error of the server.
-fn is_servers_fault(code: Code) -> bool {
+fn is_server_error(code: Code) -> bool {
     matches!(
         code,
         Code::Unknown
@@ -185,7 +185,7 @@ fn is_servers_fault(code: Code) -> bool {
     )
 }
 
-fn canonical(code: Code) -> &'static str {
+fn code_name(code: Code) -> &'static str {
     match code {
         Code::Ok => "OK",
         Code::Cancelled => "CANCELLED",

@@ -9,20 +9,20 @@ use super::ServerState;
 
 thread_local! {
     /// Whether the client that is being answered on this thread knows the headers of etcd 3.8.
-    static IS_NEWER: Cell<bool> = const { Cell::new(false) };
+    static IS_V38_CLIENT: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Does what answers a client, which knows the headers of etcd 3.8 or not.
-pub(crate) fn answering<T>(is_newer: bool, answer: impl FnOnce() -> T) -> T {
-    let before = IS_NEWER.replace(is_newer);
-    let answered = answer();
-    IS_NEWER.set(before);
-    answered
+pub(crate) fn with_client_version<T>(is_v38: bool, respond: impl FnOnce() -> T) -> T {
+    let before = IS_V38_CLIENT.replace(is_v38);
+    let result = respond();
+    IS_V38_CLIENT.set(before);
+    result
 }
 
 /// Whether the client that is being answered now knows the headers of etcd 3.8.
-pub(crate) fn is_answering_newer() -> bool {
-    IS_NEWER.get()
+pub(crate) fn is_v38_client() -> bool {
+    IS_V38_CLIENT.get()
 }
 
 impl ServerState {
@@ -46,7 +46,7 @@ impl ServerState {
             member_id: self.member.0,
             revision: 0,
             raft_term: self.term.load(Ordering::Acquire),
-            leader_id: if is_answering_newer() {
+            leader_id: if is_v38_client() {
                 self.leader.load(Ordering::Acquire)
             } else {
                 0

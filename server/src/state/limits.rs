@@ -52,7 +52,7 @@ impl Limits {
     }
 
     /// How long a client may take nothing of what waits for it; none is forever.
-    pub(crate) fn patience(&self) -> Option<Duration> {
+    pub(crate) fn write_timeout(&self) -> Option<Duration> {
         let (interval, timeout) = self.keepalive_interval.zip(self.keepalive_timeout)?;
         Some(interval + timeout)
     }

@@ -18,15 +18,16 @@ use quorate_core::types::{ClusterId, MemberId};
 use quorate_core::wal::Metadata;
 use tokio::sync::{Semaphore, watch};
 
-pub(crate) use self::headers::{answering, is_answering_newer};
+pub(crate) use self::headers::{is_v38_client, with_client_version};
 pub use self::limits::Limits;
 use self::transfers::{SnapshotStream, Transfers};
 pub use self::watch_counts::WatchCounts;
-pub(crate) use self::watch_counts::WatchNumbers;
-use crate::auth::Guard;
-use crate::http::Pages;
+pub(crate) use self::watch_counts::WatchGauges;
+use crate::auth::Authenticator;
+pub use crate::compat::state::*;
+use crate::http::HttpEndpoints;
 use crate::metrics::Metrics;
-use crate::spans::Spans;
+use crate::spans::CallTracer;
 
 /// The read-only side of one running member.
 #[derive(Debug)]
@@ -40,36 +41,36 @@ pub struct ServerState {
     /// Reads the store.
     pub view: View,
     /// Tells callers by their tokens.
-    pub guard: Guard,
+    pub guard: Authenticator,
     /// The numbers that this server tells about itself.
     pub metrics: Arc<Metrics>,
     /// The plain HTTP pages.
-    pub pages: Pages,
+    pub pages: HttpEndpoints,
     /// Where the checkpoint image lies.
     pub database: PathBuf,
     /// Which backup has its image made: one at a time, since rows are pinned for it.
-    pub(crate) backup_turn: Arc<Semaphore>,
+    pub(crate) backup_permit: Arc<Semaphore>,
     pub(crate) snapshot_transfers: Transfers<SnapshotStream>,
     /// Whether others have said that this member has been removed; they may know it before its own log does.
-    pub(crate) is_expelled: watch::Sender<bool>,
+    pub(crate) is_removed: watch::Sender<bool>,
     /// Where traces of calls go, if they are asked for.
-    pub spans: Option<Spans>,
+    pub spans: Option<CallTracer>,
     status: watch::Sender<Arc<Status>>,
     /// The leader alone: the status changes with every write, and wakes who waits for any part of it.
-    leading: watch::Sender<Option<MemberId>>,
+    leader_sender: watch::Sender<Option<MemberId>>,
     // Copies of the status fields that each response needs, so that it takes no lock.
     term: AtomicU64,
     leader: AtomicU64,
     learner: AtomicBool,
     size_bytes: AtomicU64,
-    image: Mutex<ImageFacts>,
+    checkpoint: Mutex<CheckpointInfo>,
     /// One entry for each event loop, written by it.
-    watches: Mutex<Vec<Arc<WatchNumbers>>>,
+    watches: Mutex<Vec<Arc<WatchGauges>>>,
 }
 
 /// What is known of a checkpoint image; all zero before the first one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ImageFacts {
+pub struct CheckpointInfo {
     /// Its length.
     pub bytes: u64,
     /// CRC-32C over its buckets, keys and values.
@@ -86,10 +87,10 @@ impl ServerState {
         metadata: Metadata,
         limits: Limits,
         view: View,
-        guard: Guard,
+        guard: Authenticator,
         status: Status,
         metrics: Arc<Metrics>,
-        pages: Pages,
+        pages: HttpEndpoints,
         database: PathBuf,
     ) -> Self {
         let state = Self {
@@ -101,17 +102,17 @@ impl ServerState {
             metrics,
             pages,
             database,
-            backup_turn: Arc::new(Semaphore::new(1)),
+            backup_permit: Arc::new(Semaphore::new(1)),
             snapshot_transfers: Transfers::default(),
-            is_expelled: watch::Sender::new(false),
+            is_removed: watch::Sender::new(false),
             spans: None,
             status: watch::Sender::new(Arc::new(status.clone())),
-            leading: watch::Sender::new(status.leader),
+            leader_sender: watch::Sender::new(status.leader),
             term: AtomicU64::new(0),
             leader: AtomicU64::new(0),
             learner: AtomicBool::new(false),
             size_bytes: AtomicU64::new(0),
-            image: Mutex::default(),
+            checkpoint: Mutex::default(),
             watches: Mutex::default(),
         };
         state.copy_hot_fields(&status);
@@ -119,14 +120,14 @@ impl ServerState {
     }
 
     /// The same, with calls traced.
-    pub fn with_spans(self, spans: Option<Spans>) -> Self {
+    pub fn with_spans(self, spans: Option<CallTracer>) -> Self {
         Self { spans, ..self }
     }
 
     /// Makes a new status visible; for the consensus thread.
     pub fn publish(&self, status: Status) {
         if self.leader() != status.leader {
-            self.leading.send_replace(status.leader);
+            self.leader_sender.send_replace(status.leader);
         }
         self.copy_hot_fields(&status);
         self.status.send_replace(Arc::new(status));
@@ -144,7 +145,7 @@ impl ServerState {
 
     /// The leader and its changes, for tasks that wait for one.
     pub(crate) fn watch_leader(&self) -> watch::Receiver<Option<MemberId>> {
-        self.leading.subscribe()
+        self.leader_sender.subscribe()
     }
 
     /// The leader, if this member knows one.
@@ -166,34 +167,40 @@ impl ServerState {
     }
 
     /// The newest checkpoint image of this process.
-    pub fn image(&self) -> ImageFacts {
-        *self.image.lock().unwrap_or_else(PoisonError::into_inner)
+    pub fn checkpoint(&self) -> CheckpointInfo {
+        *self
+            .checkpoint
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Notes a new checkpoint image.
-    pub(crate) fn set_image(&self, image: ImageFacts) {
-        *self.image.lock().unwrap_or_else(PoisonError::into_inner) = image;
+    pub(crate) fn set_checkpoint(&self, checkpoint: CheckpointInfo) {
+        *self
+            .checkpoint
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = checkpoint;
     }
 
     /// Where an event loop that starts shall note its watches.
-    pub(crate) fn watch_numbers(&self) -> Arc<WatchNumbers> {
-        let numbers = Arc::new(WatchNumbers::default());
+    pub(crate) fn register_watch_gauges(&self) -> Arc<WatchGauges> {
+        let gauges = Arc::new(WatchGauges::default());
         self.watches
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
-            .push(Arc::clone(&numbers));
-        numbers
+            .push(Arc::clone(&gauges));
+        gauges
     }
 
     /// The watches of all event loops.
     pub fn watch_counts(&self) -> WatchCounts {
         let mut counts = WatchCounts::default();
-        for counted in &*self.watches.lock().unwrap_or_else(PoisonError::into_inner) {
-            counts.streams += counted.streams.load(Ordering::Relaxed);
-            counts.watchers += counted.watchers.load(Ordering::Relaxed);
-            counts.behind += counted.behind.load(Ordering::Relaxed);
-            counts.pending += counted.pending.load(Ordering::Relaxed);
-            counts.lag = counts.lag.max(counted.lag.load(Ordering::Relaxed));
+        for gauges in &*self.watches.lock().unwrap_or_else(PoisonError::into_inner) {
+            counts.streams += gauges.streams.load(Ordering::Relaxed);
+            counts.watchers += gauges.watchers.load(Ordering::Relaxed);
+            counts.behind += gauges.behind.load(Ordering::Relaxed);
+            counts.pending += gauges.pending.load(Ordering::Relaxed);
+            counts.lag = counts.lag.max(gauges.lag.load(Ordering::Relaxed));
         }
         counts
     }

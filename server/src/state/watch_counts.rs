@@ -4,7 +4,7 @@ use std::sync::atomic::AtomicU64;
 
 /// The watches of one event loop, for metrics.
 #[derive(Debug, Default)]
-pub(crate) struct WatchNumbers {
+pub(crate) struct WatchGauges {
     pub(crate) streams: AtomicU64,
     pub(crate) watchers: AtomicU64,
     pub(crate) behind: AtomicU64,

@@ -10,8 +10,8 @@
 //!
 //! Only the memory sample changes what the member does: the write path reads it.
 
+pub(crate) mod cpu;
 mod memory;
-mod processor;
 mod start;
 mod syncs;
 #[cfg(not(madsim))]
@@ -19,24 +19,25 @@ mod watchdog;
 
 use std::sync::{Mutex, PoisonError};
 
-pub use self::processor::Waits;
-pub use self::start::{Activity, PATIENCE, Phase, Start};
-pub use self::syncs::Syncs;
+pub use self::cpu::CpuWaits;
+pub use self::start::{Activity, Phase, STARTUP_STALL_TIMEOUT, StartupProgress};
+pub use self::syncs::SyncLatency;
 #[cfg(not(madsim))]
 pub(crate) use self::watchdog::Watchdog;
+pub use crate::compat::vitals::*;
 
 /// Looks that make the last minute.
-const MINUTE: usize = 60;
+const SAMPLES_PER_MINUTE: usize = 60;
 
 /// The signs of life of one member.
 #[derive(Debug, Default)]
 pub struct Vitals {
     /// Its start.
-    pub start: Start,
+    pub start: StartupProgress,
     /// The syncs of its log.
-    pub syncs: Syncs,
+    pub syncs: SyncLatency,
     /// Its threads that all clients wait for.
-    pub waits: Waits,
+    pub waits: CpuWaits,
     pub(crate) memory: memory::Memory,
     certificates: Mutex<Vec<Certificate>>,
 }

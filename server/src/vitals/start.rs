@@ -4,10 +4,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use crate::clock::since_first_asked;
+use crate::clock::stopwatch;
 
 /// A member that reads its data and has read nothing new for so long does not live any more.
-pub const PATIENCE: Duration = Duration::from_secs(120);
+pub const STARTUP_STALL_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A part of the start, in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,7 +37,7 @@ impl Phase {
     }
 
     /// What the member does, for people.
-    pub fn words(self) -> &'static str {
+    pub fn description(self) -> &'static str {
         match self {
             Self::Directory => "opening the data directory",
             Self::Log => "reading the WAL",
@@ -59,7 +59,7 @@ pub struct Activity(Arc<AtomicU64>);
 
 impl Activity {
     /// It has.
-    pub fn note(&self) {
+    pub fn record(&self) {
         self.0.fetch_add(1, Ordering::Relaxed);
     }
 
@@ -70,7 +70,7 @@ impl Activity {
 
 /// One start. Moments are those of the process's stopwatch.
 #[derive(Debug, Default)]
-pub struct Start {
+pub struct StartupProgress {
     /// What the disk does meanwhile.
     pub activity: Activity,
     phases: Mutex<Phases>,
@@ -79,64 +79,64 @@ pub struct Start {
 #[derive(Debug, Default)]
 struct Phases {
     /// Each with when it began.
-    begun: Vec<(Phase, Duration)>,
+    started: Vec<(Phase, Duration)>,
     /// When the last one ended.
     ended: Option<Duration>,
     /// The activity at the last look, and when it was another.
-    seen: u64,
-    changed: Duration,
+    last_activity_count: u64,
+    last_activity_at: Duration,
 }
 
-impl Start {
+impl StartupProgress {
     /// The next phase begins.
     pub fn enter(&self, phase: Phase) {
-        self.enter_at(phase, since_first_asked());
+        self.enter_at(phase, stopwatch());
     }
 
     /// The member serves.
     pub(crate) fn end(&self) {
-        self.phases().ended = Some(since_first_asked());
+        self.phases().ended = Some(stopwatch());
     }
 
     /// The phases so far, each with the time it took.
-    pub fn phases_took(&self) -> Vec<(Phase, Duration)> {
-        self.took_at(since_first_asked())
+    pub fn phase_durations(&self) -> Vec<(Phase, Duration)> {
+        self.durations_at(stopwatch())
     }
 
     /// The present phase and for how long it has lasted; none once the member serves.
-    pub fn present(&self, now: Duration) -> Option<(Phase, Duration)> {
+    pub fn current_phase(&self, now: Duration) -> Option<(Phase, Duration)> {
         let phases = self.phases();
-        let (phase, began) = *phases.begun.last().filter(|_| phases.ended.is_none())?;
-        Some((phase, now.saturating_sub(began)))
+        let (phase, started) = *phases.started.last().filter(|_| phases.ended.is_none())?;
+        Some((phase, now.saturating_sub(started)))
     }
 
     /// For how long nothing has moved that should.
     pub fn stuck_for(&self, now: Duration) -> Duration {
         let count = self.activity.count();
         let mut phases = self.phases();
-        if phases.seen != count {
-            (phases.seen, phases.changed) = (count, now);
+        if phases.last_activity_count != count {
+            (phases.last_activity_count, phases.last_activity_at) = (count, now);
         }
-        match phases.begun.last() {
-            Some((phase, began)) if phases.ended.is_none() && !phase.waits_for_others() => {
-                now.saturating_sub(phases.changed.max(*began))
+        match phases.started.last() {
+            Some((phase, started)) if phases.ended.is_none() && !phase.waits_for_others() => {
+                now.saturating_sub(phases.last_activity_at.max(*started))
             }
             _ => Duration::ZERO,
         }
     }
 
     fn enter_at(&self, phase: Phase, now: Duration) {
-        self.phases().begun.push((phase, now));
+        self.phases().started.push((phase, now));
     }
 
-    fn took_at(&self, now: Duration) -> Vec<(Phase, Duration)> {
+    fn durations_at(&self, now: Duration) -> Vec<(Phase, Duration)> {
         let phases = self.phases();
         let end = phases.ended.unwrap_or(now);
-        let began = |(_, began): &(Phase, Duration)| *began;
-        let ends = phases.begun.iter().skip(1).map(began).chain([end]);
-        let begun = phases.begun.iter().zip(ends);
-        begun
-            .map(|((phase, began), end)| (*phase, end.saturating_sub(*began)))
+        let start_of = |(_, start_of): &(Phase, Duration)| *start_of;
+        let ends = phases.started.iter().skip(1).map(start_of).chain([end]);
+        let spans = phases.started.iter().zip(ends);
+        spans
+            .map(|((phase, start_of), end)| (*phase, end.saturating_sub(*start_of)))
             .collect()
     }
 
@@ -154,24 +154,24 @@ mod tests {
     }
 
     #[test]
-    fn each_phase_lasts_until_the_next_one() {
-        let start = Start::default();
-        assert_eq!(start.present(at(1)), None);
+    fn each_phase_ends_when_the_next_starts() {
+        let start = StartupProgress::default();
+        assert_eq!(start.current_phase(at(1)), None);
         start.enter_at(Phase::Log, at(1));
         start.enter_at(Phase::Checkpoint, at(4));
-        assert_eq!(start.present(at(9)), Some((Phase::Checkpoint, at(5))));
+        assert_eq!(start.current_phase(at(9)), Some((Phase::Checkpoint, at(5))));
         let took = [(Phase::Log, at(3)), (Phase::Checkpoint, at(5))];
-        assert_eq!(start.took_at(at(9)), took);
+        assert_eq!(start.durations_at(at(9)), took);
         start.end();
-        assert_eq!(start.present(at(99)), None);
+        assert_eq!(start.current_phase(at(99)), None);
     }
 
     #[test]
-    fn a_start_is_stuck_when_its_disk_does_nothing_and_not_when_it_waits_for_others() {
-        let start = Start::default();
+    fn startup_stalls_on_an_idle_disk_but_not_while_waiting_for_peers() {
+        let start = StartupProgress::default();
         start.enter_at(Phase::Log, at(0));
         assert_eq!(start.stuck_for(at(100)), at(100));
-        start.activity.note();
+        start.activity.record();
         assert_eq!(start.stuck_for(at(110)), at(0));
         assert_eq!(start.stuck_for(at(240)), at(130));
         start.enter_at(Phase::Checkpoint, at(241));

@@ -7,29 +7,29 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use quorate_net::tls::Validity;
 use tracing::{error, info, warn};
 
-use super::start::PATIENCE;
+use super::start::STARTUP_STALL_TIMEOUT;
 use super::{Certificate, Vitals};
-use crate::clock::since_first_asked;
+use crate::clock::stopwatch;
 use crate::config::duration_text;
-use crate::rank::Rank;
+use crate::priority::ThreadPriority;
 
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A sync that lasts is told of after this time, and again whenever it has doubled.
-const SYNC_PATIENCE: Duration = Duration::from_secs(2);
+const SLOW_SYNC_THRESHOLD: Duration = Duration::from_secs(2);
 
 /// So is a phase of the start.
-const PHASE_PATIENCE: Duration = Duration::from_secs(5);
+const SLOW_PHASE_THRESHOLD: Duration = Duration::from_secs(5);
 
 /// A healthy thread runs nearly all of the time in which it has work.
-const WAITING_MAX: f64 = 0.75;
+const CPU_WAIT_RATIO_MAX: f64 = 0.75;
 
 /// What lasts is told of so often.
-const PROCESSOR_INTERVAL: Duration = Duration::from_secs(60);
-const CERTIFICATE_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+const CPU_WARNING_INTERVAL: Duration = Duration::from_secs(60);
+const CERTIFICATE_WARNING_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
 /// How often the files of certificates are looked at.
-const CERTIFICATE_LOOK: Duration = Duration::from_secs(60);
+const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// What was told last.
 #[derive(Debug)]
@@ -38,11 +38,11 @@ pub(crate) struct Watchdog {
     /// The certificates that the member shows, each with the port that shows it.
     files: Vec<(&'static str, PathBuf)>,
     /// The next length of a sync that is told of.
-    sync_next: Duration,
-    phase_next: Duration,
-    processor_next: Duration,
-    certificates_next: Duration,
-    certificates_told: Option<Duration>,
+    sync_threshold: Duration,
+    phase_threshold: Duration,
+    next_cpu_check: Duration,
+    next_certificate_check: Duration,
+    last_certificate_warning: Option<Duration>,
 }
 
 impl Watchdog {
@@ -56,12 +56,12 @@ impl Watchdog {
         let thread = std::thread::Builder::new().name("watchdog".to_owned());
         thread.spawn(move || {
             // Where processors are short, this is what is to be said.
-            Rank::First.take();
+            ThreadPriority::First.set_for_current_thread();
             while let Some(vitals) = watched.upgrade() {
                 watchdog.vitals = vitals;
-                watchdog.look(since_first_asked(), SystemTime::now());
+                watchdog.check(stopwatch(), SystemTime::now());
                 watchdog.vitals = Arc::default();
-                std::thread::sleep(LOOK_INTERVAL);
+                std::thread::sleep(CHECK_INTERVAL);
             }
         })?;
         Ok(())
@@ -71,40 +71,40 @@ impl Watchdog {
         Self {
             vitals,
             files,
-            sync_next: SYNC_PATIENCE,
-            phase_next: PHASE_PATIENCE,
-            processor_next: Duration::ZERO,
-            certificates_next: Duration::ZERO,
-            certificates_told: None,
+            sync_threshold: SLOW_SYNC_THRESHOLD,
+            phase_threshold: SLOW_PHASE_THRESHOLD,
+            next_cpu_check: Duration::ZERO,
+            next_certificate_check: Duration::ZERO,
+            last_certificate_warning: None,
         }
     }
 
-    fn look(&mut self, now: Duration, date: SystemTime) {
-        self.vitals.syncs.look();
-        self.vitals.waits.look();
-        self.look_at_start(now);
-        self.look_at_sync(now);
-        self.look_at_processor(now);
-        if now >= self.certificates_next {
-            self.certificates_next = now + CERTIFICATE_LOOK;
-            self.look_at_certificates(now, unix_seconds(date));
+    fn check(&mut self, now: Duration, date: SystemTime) {
+        self.vitals.syncs.sample();
+        self.vitals.waits.sample();
+        self.check_startup(now);
+        self.check_sync(now);
+        self.check_cpu(now);
+        if now >= self.next_certificate_check {
+            self.next_certificate_check = now + CERTIFICATE_CHECK_INTERVAL;
+            self.check_certificates(now, unix_seconds(date));
         }
     }
 
-    fn look_at_start(&mut self, now: Duration) {
+    fn check_startup(&mut self, now: Duration) {
         let stuck = self.vitals.start.stuck_for(now);
-        let Some((phase, lasts)) = self.vitals.start.present(now) else {
+        let Some((phase, elapsed)) = self.vitals.start.current_phase(now) else {
             return;
         };
-        if lasts < PHASE_PATIENCE {
-            self.phase_next = PHASE_PATIENCE;
+        if elapsed < SLOW_PHASE_THRESHOLD {
+            self.phase_threshold = SLOW_PHASE_THRESHOLD;
         }
-        if lasts < self.phase_next {
+        if elapsed < self.phase_threshold {
             return;
         }
-        self.phase_next = lasts * 2;
-        let (phase, took) = (phase.words(), seconds(lasts));
-        if stuck < PATIENCE {
+        self.phase_threshold = elapsed * 2;
+        let (phase, took) = (phase.description(), seconds(elapsed));
+        if stuck < STARTUP_STALL_TIMEOUT {
             info!(phase, took, "still starting");
         } else {
             error!(
@@ -117,34 +117,34 @@ impl Watchdog {
         }
     }
 
-    fn look_at_sync(&mut self, now: Duration) {
-        let lasts = self.vitals.syncs.in_flight(now);
-        if lasts < SYNC_PATIENCE {
-            self.sync_next = SYNC_PATIENCE;
+    fn check_sync(&mut self, now: Duration) {
+        let elapsed = self.vitals.syncs.in_flight(now);
+        if elapsed < SLOW_SYNC_THRESHOLD {
+            self.sync_threshold = SLOW_SYNC_THRESHOLD;
         }
-        if lasts >= self.sync_next {
-            self.sync_next = lasts * 2;
+        if elapsed >= self.sync_threshold {
+            self.sync_threshold = elapsed * 2;
             warn!(
                 remedy = DISK_REMEDY,
                 "WAL fsync in flight for {} s: the disk is not responding",
-                lasts.as_secs()
+                elapsed.as_secs()
             );
         }
     }
 
-    fn look_at_processor(&mut self, now: Duration) {
-        if now < self.processor_next {
+    fn check_cpu(&mut self, now: Duration) {
+        if now < self.next_cpu_check {
             return;
         }
         let minute = self.vitals.waits.last_minute();
         let Some((thread, usage)) = minute
             .into_iter()
-            .max_by(|(_, one), (_, other)| one.waiting().total_cmp(&other.waiting()))
+            .max_by(|(_, one), (_, other)| one.wait_ratio().total_cmp(&other.wait_ratio()))
         else {
             return;
         };
-        if usage.waiting() >= WAITING_MAX {
-            self.processor_next = now + PROCESSOR_INTERVAL;
+        if usage.wait_ratio() >= CPU_WAIT_RATIO_MAX {
+            self.next_cpu_check = now + CPU_WARNING_INTERVAL;
             warn!(
                 thread,
                 waited = duration_text(usage.waited),
@@ -156,34 +156,34 @@ impl Watchdog {
         }
     }
 
-    fn look_at_certificates(&mut self, now: Duration, date: i64) {
+    fn check_certificates(&mut self, now: Duration, date: i64) {
         let read = |(side, path): &(&'static str, PathBuf)| {
             Some((*side, path.clone(), Validity::of_file(path)?))
         };
         let found: Vec<_> = self.files.iter().filter_map(read).collect();
-        let shown = found.iter().map(|(side, _, validity)| Certificate {
+        let presented = found.iter().map(|(side, _, validity)| Certificate {
             side,
             begins: validity.begins,
             ends: validity.ends,
         });
         // A side may have two: what counts is which ends first.
-        let mut shown: Vec<_> = shown.collect();
-        shown.sort_by_key(|certificate| (certificate.side, certificate.ends));
-        shown.dedup_by_key(|certificate| certificate.side);
-        self.vitals.set_certificates(shown);
+        let mut presented: Vec<_> = presented.collect();
+        presented.sort_by_key(|certificate| (certificate.side, certificate.ends));
+        presented.dedup_by_key(|certificate| certificate.side);
+        self.vitals.set_certificates(presented);
         let due: Vec<_> = found
             .iter()
             .filter(|(.., validity)| validity.is_renewal_due(date))
             .collect();
         if due.is_empty() {
-            self.certificates_told = None;
+            self.last_certificate_warning = None;
         } else if self
-            .certificates_told
-            .is_none_or(|told| now >= told + CERTIFICATE_INTERVAL)
+            .last_certificate_warning
+            .is_none_or(|warned_at| now >= warned_at + CERTIFICATE_WARNING_INTERVAL)
         {
-            self.certificates_told = Some(now);
+            self.last_certificate_warning = Some(now);
             for (side, path, validity) in due {
-                tell_of_certificate(side, path, validity.ends - date);
+                log_certificate_expiry(side, path, validity.ends - date);
             }
         }
     }
@@ -192,7 +192,7 @@ impl Watchdog {
 const DISK_REMEDY: &str = "check for competing disk I/O (iostat -x 1) and for disk errors (dmesg); \
                            a member needs an fsync latency under 10 ms";
 
-fn tell_of_certificate(side: &str, path: &Path, left: i64) {
+fn log_certificate_expiry(side: &str, path: &Path, left: i64) {
     let remedy = "overwrite the certificate and key files with renewed ones; no restart is needed";
     let path = path.display();
     if left < 0 {
@@ -237,67 +237,67 @@ mod tests {
     }
 
     #[test]
-    fn a_sync_that_lasts_is_told_of_within_five_seconds_and_then_ever_more_rarely() {
+    fn stalled_sync_is_logged_with_exponential_backoff() {
         let vitals = Arc::new(Vitals::default());
         let mut watchdog = Watchdog::new(Arc::clone(&vitals), Vec::new());
         vitals.syncs.begin(at(10));
-        let told = lines(|| {
+        let messages = lines(|| {
             for second in 10..30 {
-                watchdog.look(at(second), UNIX_EPOCH);
+                watchdog.check(at(second), UNIX_EPOCH);
             }
             vitals.syncs.end(at(30));
             vitals.syncs.begin(at(30));
-            watchdog.look(at(31), UNIX_EPOCH);
-            watchdog.look(at(32), UNIX_EPOCH);
+            watchdog.check(at(31), UNIX_EPOCH);
+            watchdog.check(at(32), UNIX_EPOCH);
         });
         let expected = [2, 4, 8, 16, 2].map(|seconds| {
             format!("WAL fsync in flight for {seconds} s: the disk is not responding")
         });
-        assert_eq!(told, expected);
+        assert_eq!(messages, expected);
     }
 
     #[test]
-    fn a_start_that_takes_long_says_what_it_does_and_when_nothing_moves() {
+    fn slow_startup_is_logged_and_a_stall_is_reported() {
         let vitals = Arc::new(Vitals::default());
         let mut watchdog = Watchdog::new(Arc::clone(&vitals), Vec::new());
         vitals.start.enter(Phase::Log);
-        let now = since_first_asked();
-        let told = lines(|| {
+        let now = stopwatch();
+        let messages = lines(|| {
             for second in 0..200 {
-                watchdog.look(now + at(second), UNIX_EPOCH);
+                watchdog.check(now + at(second), UNIX_EPOCH);
             }
         });
         let still = "still starting";
         let last = "startup is not making progress";
-        assert_eq!(told, [still, still, still, still, still, last]);
+        assert_eq!(messages, [still, still, still, still, still, last]);
     }
 
     #[test]
-    fn a_certificate_that_ends_soon_is_told_of_once_a_day() {
+    fn expiring_certificate_is_logged_once_a_day() {
         let directory = tempfile::tempdir().expect("a temporary directory");
-        let made = quorate_net::tls::self_signed::certificate(directory.path(), &[], 1);
-        let file = PathBuf::from(made.expect("it is made").cert_file);
+        let generated = quorate_net::tls::self_signed::certificate(directory.path(), &[], 1);
+        let file = PathBuf::from(generated.expect("it is made").cert_file);
         let vitals = Arc::new(Vitals::default());
         let mut watchdog = Watchdog::new(Arc::clone(&vitals), vec![("client", file)]);
         let begin = SystemTime::now();
         let days = |days: u64| at(days * 24 * 3600);
-        let told = lines(|| {
-            watchdog.look(at(0), begin + days(300));
+        let messages = lines(|| {
+            watchdog.check(at(0), begin + days(300));
             // An hour before, so that a second more or less makes no day.
-            watchdog.look(days(50), begin + days(350) - at(3600));
-            watchdog.look(days(50) + at(100), begin + days(350));
-            watchdog.look(days(66), begin + days(366));
+            watchdog.check(days(50), begin + days(350) - at(3600));
+            watchdog.check(days(50) + at(100), begin + days(350));
+            watchdog.check(days(66), begin + days(366));
         });
         assert_eq!(
-            told,
+            messages,
             [
                 "the certificate expires in 15 days",
                 "the certificate has expired; TLS handshakes will fail"
             ]
         );
-        let [shown] = &vitals.certificates()[..] else {
+        let [presented] = &vitals.certificates()[..] else {
             panic!("one certificate is shown");
         };
-        assert_eq!(shown.ends - shown.begins, 365 * 24 * 3600);
+        assert_eq!(presented.ends - presented.begins, 365 * 24 * 3600);
     }
 }

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use quorate_net::tls::TlsInfo;
 
-use crate::asking::{client, has, put, until_ok, until_taken};
 use crate::node::Node;
+use crate::requests::{client, has_key, put, retry_until_accepted, wait_until_ok};
 
 /// As the chart and the image's own scripts leave them.
 const VARIABLES: &str = "
@@ -49,13 +49,13 @@ const VARIABLES: &str = "
     ETCD_TRUSTED_CA_FILE=
     ETCD_CLIENT_CERT_AUTH=";
 
-const CLIENTS: &str = "http://IP:2379";
+const CLIENT_URL: &str = "http://IP:2379";
 
 /// What the script waits for; all but the first say that the member is none any more.
 const CONNECTED: &str = "established TCP streaming connection with remote peer";
 const REMOVED: &str = "the member has been permanently removed from the cluster";
-const OTHER_MEMBER: &str = "ignored streaming request; ID mismatch";
-const OTHER_CLUSTER: &str = "\"error\":\"cluster ID mismatch\"";
+const MEMBER_ID_MISMATCH: &str = "ignored streaming request; ID mismatch";
+const CLUSTER_ID_MISMATCH: &str = "\"error\":\"cluster ID mismatch\"";
 const FATAL: &str = "\"level\":\"fatal\"";
 
 /// The pods of a stateful set, not started yet.
@@ -65,7 +65,7 @@ fn pods<const SIZE: usize>() -> [Node; SIZE] {
     let members = pods
         .iter()
         .enumerate()
-        .map(|(number, pod)| format!("etcd-{number}={},", pod.moved("http://IP:2380")));
+        .map(|(number, pod)| format!("etcd-{number}={},", pod.localize("http://IP:2380")));
     let cluster: String = members.collect();
     for (number, pod) in pods.iter_mut().enumerate() {
         let name = format!("etcd-{number}");
@@ -78,11 +78,11 @@ fn pods<const SIZE: usize>() -> [Node; SIZE] {
 }
 
 #[tokio::test]
-async fn a_member_that_starts_again_logs_whether_it_still_is_one() {
+async fn restarted_member_logs_whether_it_is_still_in_the_cluster() {
     let mut pods = pods::<3>();
     pods.iter_mut().for_each(Node::launch);
     for pod in &pods {
-        until_ok(&pod.moved("http://IP:2379/livez")).await;
+        wait_until_ok(&pod.localize("http://IP:2379/livez")).await;
         pod.wait_for_log("ready to serve client requests");
     }
     let name = std::fs::read(format!("/proc/{}/cmdline", pods[0].process_id()));
@@ -97,49 +97,49 @@ async fn a_member_that_starts_again_logs_whether_it_still_is_one() {
     assert!(!log.contains("hard-to-guess"), "{log}");
 
     let [first, second, third] = &mut pods;
-    let calls = client(&first.moved(CLIENTS), &TlsInfo::default());
-    put(&calls, "k").await;
-    let begin = Instant::now();
+    let etcd = client(&first.localize(CLIENT_URL), &TlsInfo::default());
+    put(&etcd, "k").await;
+    let started_at = Instant::now();
     third.terminate();
     // Then the script goes on, and leaves two processes with the same data.
-    assert!(begin.elapsed() < Duration::from_secs(10));
+    assert!(started_at.elapsed() < Duration::from_secs(10));
     third.launch();
     third.wait_for_log(CONNECTED);
     third.wait_for_log("ready to serve client requests");
     let log = third.log();
-    for end in [REMOVED, OTHER_MEMBER, OTHER_CLUSTER, FATAL] {
-        assert!(!log.contains(end), "{end}:\n{log}");
+    for failure in [REMOVED, MEMBER_ID_MISMATCH, CLUSTER_ID_MISMATCH, FATAL] {
+        assert!(!log.contains(failure), "{failure}:\n{log}");
     }
-    let restarted = client(&third.moved(CLIENTS), &TlsInfo::default());
-    assert!(has(&restarted, "k").await);
+    let restarted = client(&third.localize(CLIENT_URL), &TlsInfo::default());
+    assert!(has_key(&restarted, "k").await);
 
-    let own = restarted.status().await.expect("it serves");
-    let own = own.header.expect("answers have one").member_id;
+    let member = restarted.status().await.expect("it serves");
+    let member = member.header.expect("answers have one").member_id;
     third.terminate();
-    until_taken(async || calls.member_remove(own).await).await;
+    retry_until_accepted(async || etcd.member_remove(member).await).await;
     third.launch();
     third.wait_for_log(REMOVED);
     third.wait_exit();
     put(
-        &client(&second.moved(CLIENTS), &TlsInfo::default()),
+        &client(&second.localize(CLIENT_URL), &TlsInfo::default()),
         "after",
     )
     .await;
 }
 
 #[test]
-fn members_of_two_clusters_log_that_in_etcds_words() {
+fn cluster_id_mismatch_is_logged_with_the_etcd_message() {
     let mut pods = pods::<2>();
     let token = "ETCD_INITIAL_CLUSTER_TOKEN";
     pods[1].set_variable(token, "another");
     pods.iter_mut().for_each(Node::launch);
     for pod in &pods {
-        pod.wait_for_log(OTHER_CLUSTER);
+        pod.wait_for_log(CLUSTER_ID_MISMATCH);
     }
 }
 
 #[test]
-fn a_start_that_cannot_be_is_fatal() {
+fn failed_startup_logs_a_fatal_error() {
     let [mut pod] = pods();
     pod.set_variable("ETCD_NAME", "etcd-7");
     pod.launch();
@@ -150,20 +150,20 @@ fn a_start_that_cannot_be_is_fatal() {
 
 /// A pod that got the address of a former one is asked for that.
 #[tokio::test]
-async fn a_request_for_another_member_is_logged_in_etcds_words() {
+async fn member_id_mismatch_is_logged_with_the_etcd_message() {
     let [mut pod] = pods();
     pod.launch();
-    until_ok(&pod.moved("http://IP:2379/readyz")).await;
-    let calls = client(&pod.moved(CLIENTS), &TlsInfo::default());
+    wait_until_ok(&pod.localize("http://IP:2379/readyz")).await;
+    let etcd = client(&pod.localize(CLIENT_URL), &TlsInfo::default());
     let peer_url = "http://127.0.0.1:1".to_owned();
-    let added = calls.member_add(vec![peer_url], true).await;
+    let added = etcd.member_add(vec![peer_url], true).await;
     let added = added.expect("it is alone");
     let (cluster, other) = (
         added.header.expect("answers have one").cluster_id,
         added.member.expect("it was added").id,
     );
     pod.wait_for_log("added remote peer");
-    let address = pod.moved("//IP:2380");
+    let address = pod.localize("//IP:2380");
     let mut stream = TcpStream::connect(&address[2..]).expect("it listens");
     let request = format!(
         "GET /raft/stream/message/{other:x} HTTP/1.1\r\nHost: x\r\nConnection: close\r\nX-Server-From: {other:x}\r\n\
@@ -171,17 +171,17 @@ async fn a_request_for_another_member_is_logged_in_etcds_words() {
          X-Raft-To: {other:x}\r\n\r\n"
     );
     stream.write_all(request.as_bytes()).expect("it is sent");
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).expect("it answers");
-    assert!(answer.ends_with("to field mismatch\n"), "{answer}");
-    pod.wait_for_log(OTHER_MEMBER);
+    let mut response = String::new();
+    stream.read_to_string(&mut response).expect("it answers");
+    assert!(response.ends_with("to field mismatch\n"), "{response}");
+    pod.wait_for_log(MEMBER_ID_MISMATCH);
 }
 
 #[test]
-fn certificates_that_a_member_makes_lie_where_the_scripts_look() {
+fn auto_tls_certificates_are_where_the_scripts_expect_them() {
     let [mut pod] = pods();
     pod.set_variable("ETCD_AUTO_TLS", "true");
-    let url = pod.moved("https://IP:2379");
+    let url = pod.localize("https://IP:2379");
     pod.set_variable("ETCD_LISTEN_CLIENT_URLS", &url);
     pod.set_variable("ETCD_ADVERTISE_CLIENT_URLS", &url);
     pod.launch();

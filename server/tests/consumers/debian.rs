@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use quorate_net::tls::TlsInfo;
 
-use crate::asking::{client, has, put};
 use crate::node::Node;
+use crate::requests::{client, has_key, put};
 
 /// What the unit sets before it reads the file.
 const UNIT: &str = "
@@ -37,27 +37,30 @@ const DEFAULTS: &str = r#"
     ETCD_STRICT_RECONFIG_CHECK="true""#;
 
 #[tokio::test]
-async fn the_service_tells_systemd_and_comes_back_with_its_keys() {
+async fn service_notifies_systemd_and_keeps_its_keys_across_a_restart() {
     let mut node = Node::new();
     std::fs::create_dir_all(node.path("/run/systemd")).expect("made");
-    let notified = UnixDatagram::bind(node.path("/run/systemd/notify")).expect("the name is free");
-    let patience = Some(Duration::from_secs(60));
-    notified.set_read_timeout(patience).expect("it is a socket");
+    let notify_socket =
+        UnixDatagram::bind(node.path("/run/systemd/notify")).expect("the name is free");
+    let timeout = Some(Duration::from_secs(60));
+    notify_socket
+        .set_read_timeout(timeout)
+        .expect("it is a socket");
     let socket = "NOTIFY_SOCKET=/run/systemd/notify";
     node.set_variables(&format!("{UNIT}\n{socket}\n{DEFAULTS}"));
     // `$DAEMON_ARGS`, which some set instead.
     node.set_flags("--auto-compaction-retention=1");
     for is_first in [true, false] {
         node.launch();
-        let mut told = [0; 100];
-        let length = notified.recv(&mut told).expect("it tells");
-        assert_eq!(&told[..length], b"READY=1");
+        let mut received = [0; 100];
+        let length = notify_socket.recv(&mut received).expect("it tells");
+        assert_eq!(&received[..length], b"READY=1");
         // Told is told: clients of other units come at once.
-        let calls = client(&node.moved("http://127.0.0.1:2379"), &TlsInfo::default());
+        let etcd = client(&node.localize("http://127.0.0.1:2379"), &TlsInfo::default());
         if is_first {
-            put(&calls, "k").await;
+            put(&etcd, "k").await;
         }
-        assert!(has(&calls, "k").await);
+        assert!(has_key(&etcd, "k").await);
         // `Restart=on-abnormal` leaves alone what ends well.
         node.terminate();
     }

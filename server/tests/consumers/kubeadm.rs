@@ -3,11 +3,12 @@
 use quorate_net::client::Client;
 use quorate_net::tls::TlsInfo;
 
-use crate::asking::{
-    NOT_READY, add_learner, client, has, identity, page, put, until_ok, until_taken,
-};
 use crate::authority::Authority;
 use crate::node::Node;
+use crate::requests::{
+    NOT_READY, add_learner, client, client_tls, has_key, http_get, put, retry_until_accepted,
+    wait_until_ok,
+};
 
 const FLAGS: &str = "
     --advertise-client-urls=https://IP:2379
@@ -30,25 +31,25 @@ const FLAGS: &str = "
     --trusted-ca-file=/etc/kubernetes/pki/etcd/ca.crt
     --watch-progress-notify-interval=5s";
 
-const LIVE: &str = "http://127.0.0.1:2381/livez";
-const READY: &str = "http://127.0.0.1:2381/readyz";
+const LIVEZ_URL: &str = "http://127.0.0.1:2381/livez";
+const READYZ_URL: &str = "http://127.0.0.1:2381/readyz";
 
 /// A node with the certificates that kubeadm makes first.
-fn node(authority: &Authority) -> Node {
+fn node(ca: &Authority) -> Node {
     let node = Node::new();
     for name in ["server", "peer"] {
         let path = format!("/etc/kubernetes/pki/etcd/{name}");
-        node.install(authority, &path, "/etc/kubernetes/pki/etcd/ca.crt");
+        node.install(ca, &path, "/etc/kubernetes/pki/etcd/ca.crt");
     }
     node
 }
 
-fn calls(node: &Node, identity: &TlsInfo) -> Client {
-    client(&node.moved("https://IP:2379"), identity)
+fn client_for(node: &Node, identity: &TlsInfo) -> Client {
+    client(&node.localize("https://IP:2379"), identity)
 }
 
 /// KB of memory that only this process has.
-fn own_memory(node: &Node) -> u64 {
+fn anonymous_rss_kb(node: &Node) -> u64 {
     let path = format!("/proc/{}/status", node.process_id());
     let status = std::fs::read_to_string(path).expect("it runs");
     let line = status.lines().find(|line| line.starts_with("RssAnon:"));
@@ -60,47 +61,47 @@ fn own_memory(node: &Node) -> u64 {
 }
 
 #[tokio::test]
-async fn a_control_plane_grows_to_three_by_learners_and_survives_a_restart() {
-    let authority = Authority::new();
-    let identity = identity(&authority);
-    let mut first = node(&authority);
-    let mut cluster = first.moved("cp-0=https://IP:2380");
+async fn control_plane_grows_to_three_via_learners_and_survives_a_restart() {
+    let ca = Authority::new();
+    let identity = client_tls(&ca);
+    let mut first = node(&ca);
+    let mut cluster = first.localize("cp-0=https://IP:2380");
     let flags = FLAGS.replace("NAME", "cp-0").replace("CLUSTER", &cluster);
     first.set_flags(&flags);
     first.launch();
-    until_ok(&first.moved(READY)).await;
-    until_ok(&first.moved(LIVE)).await;
-    let memory = own_memory(&first);
+    wait_until_ok(&first.localize(READYZ_URL)).await;
+    wait_until_ok(&first.localize(LIVEZ_URL)).await;
+    let memory = anonymous_rss_kb(&first);
     assert!(memory < 100 << 10, "the pod requests 100 MiB: {memory} KB");
-    let asked = calls(&first, &identity);
-    put(&asked, "before").await;
+    let etcd = client_for(&first, &identity);
+    put(&etcd, "before").await;
 
     let mut others = Vec::new();
     for name in ["cp-1", "cp-2"] {
-        let mut joining = node(&authority);
-        let peer_url = joining.moved("https://IP:2380");
-        let id = add_learner(&asked, &peer_url).await;
-        let early = asked.member_promote(id).await.expect_err("it is not there");
+        let mut joining = node(&ca);
+        let peer_url = joining.localize("https://IP:2380");
+        let id = add_learner(&etcd, &peer_url).await;
+        let early = etcd.member_promote(id).await.expect_err("it is not there");
         assert_eq!(early.to_string(), NOT_READY);
         cluster = format!("{cluster},{name}={peer_url}");
         let flags = FLAGS.replace("NAME", name).replace("CLUSTER", &cluster);
         joining.set_flags(&format!("{flags} --initial-cluster-state=existing"));
         joining.launch();
-        until_ok(&joining.moved(LIVE)).await;
-        let ready = page(&joining.moved(READY), &identity).await;
+        wait_until_ok(&joining.localize(LIVEZ_URL)).await;
+        let ready = http_get(&joining.localize(READYZ_URL), &identity).await;
         assert_eq!(ready.expect("it answers").0, 503, "it is a learner");
-        until_taken(async || asked.member_promote(id).await).await;
-        until_ok(&joining.moved(READY)).await;
+        retry_until_accepted(async || etcd.member_promote(id).await).await;
+        wait_until_ok(&joining.localize(READYZ_URL)).await;
         others.push(joining);
     }
     for other in &others {
-        assert!(has(&calls(other, &identity), "before").await);
+        assert!(has_key(&client_for(other, &identity), "before").await);
     }
 
     // An upgrade writes the manifest anew, with what it first said.
     first.terminate();
     first.launch();
-    until_ok(&first.moved(READY)).await;
-    put(&calls(&others[0], &identity), "after").await;
-    assert!(has(&calls(&first, &identity), "after").await);
+    wait_until_ok(&first.localize(READYZ_URL)).await;
+    put(&client_for(&others[0], &identity), "after").await;
+    assert!(has_key(&client_for(&first, &identity), "after").await);
 }

@@ -1,7 +1,6 @@
 //! Those who start etcd: each with the very flags, variables and files that it writes, and with what its scripts and probes
 //! then expect.
 
-mod asking;
 #[path = "../members/authority.rs"]
 #[expect(dead_code, reason = "the members' tests want more of it")]
 mod authority;
@@ -15,5 +14,6 @@ mod operator;
 mod ports;
 #[path = "../members/process.rs"]
 mod process;
+mod requests;
 mod rke2;
 mod talos;

@@ -42,24 +42,24 @@ impl Node {
     }
 
     /// A consumer's text, with the addresses and paths of this node.
-    pub(crate) fn moved(&self, text: &str) -> String {
+    pub(crate) fn localize(&self, text: &str) -> String {
         let root = self.root.path().display();
         let mut text = text
             .replace("=/", &format!("={root}/"))
             .replace(" /", &format!(" {root}/"));
-        for everywhere in ["//IP:", "//0.0.0.0:", "//[::]:"] {
-            text = text.replace(everywhere, &format!("//{IP}:"));
+        for placeholder in ["//IP:", "//0.0.0.0:", "//[::]:"] {
+            text = text.replace(placeholder, &format!("//{IP}:"));
         }
         let mut parts = text.split(':');
-        let mut moved = parts.next().unwrap_or_default().to_owned();
+        let mut localized = parts.next().unwrap_or_default().to_owned();
         for part in parts {
             let rest = part.trim_start_matches(|c: char| c.is_ascii_digit());
             let port = &part[..part.len() - rest.len()];
             let known = PORTS.iter().position(|known| port == known.to_string());
             let port = known.map_or(port.to_owned(), |known| self.ports[known].to_string());
-            moved.push_str(&format!(":{port}{rest}"));
+            localized.push_str(&format!(":{port}{rest}"));
         }
-        moved
+        localized
     }
 
     /// Where a path of the node really is.
@@ -75,27 +75,27 @@ impl Node {
     }
 
     /// Lays a certificate for servers and clients and its key to `path.crt` and `path.key`, and the authority's to `ca`.
-    pub(crate) fn install(&self, authority: &Authority, path: &str, ca: &str) {
+    pub(crate) fn install(&self, ca: &Authority, path: &str, ca_file: &str) {
         // `grpc-proxy` takes no certificate for its calls that names a user.
-        authority.issue("node", "", &["localhost", "127.0.0.1", IP]);
+        ca.issue("node", "", &["localhost", "127.0.0.1", IP]);
         let read = |path: String| std::fs::read_to_string(path).expect("it was issued");
-        self.write(&format!("{path}.crt"), &read(authority.path("node.pem")));
-        self.write(&format!("{path}.key"), &read(authority.path("node.key")));
-        self.write(ca, &read(authority.certificate()));
+        self.write(&format!("{path}.crt"), &read(ca.path("node.pem")));
+        self.write(&format!("{path}.key"), &read(ca.path("node.key")));
+        self.write(ca_file, &read(ca.certificate()));
     }
 
     /// The flags of the next start, as words between spaces; `""` is an empty one.
     pub(crate) fn set_flags(&mut self, text: &str) {
-        let text = self.moved(text);
-        let words = text.split_whitespace();
-        self.flags = words
+        let text = self.localize(text);
+        let arguments = text.split_whitespace();
+        self.flags = arguments
             .map(|word| word.trim_matches('"').to_owned())
             .collect();
     }
 
     /// The whole environment of the next start, as systemd reads it from a file.
     pub(crate) fn set_variables(&mut self, text: &str) {
-        let text = self.moved(text);
+        let text = self.localize(text);
         let lines = text.lines().map(str::trim);
         let lines = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
         let pairs = lines.map(|line| line.split_once('=').expect("a name and a value"));
@@ -117,7 +117,7 @@ impl Node {
         let binary = self.path("/usr/local/bin/etcd");
         std::fs::create_dir_all(binary.parent().expect("it is in a folder")).expect("made");
         std::fs::copy(quorate().get_program(), &binary).expect("copied");
-        give(self.root.path(), user);
+        chown_recursive(self.root.path(), user);
         self.user = Some((user, binary));
     }
 
@@ -170,13 +170,13 @@ impl Node {
     /// Waits for the end; also gives all that was logged.
     pub(crate) fn wait_exit(&mut self) -> (ExitStatus, String) {
         let mut process = self.process.take().expect("it was started");
-        let over = process.log.wait_for_end();
+        let exited = process.log.wait_for_end();
         let log = process.log.text();
-        if !over {
+        if !exited {
             let _ = process.child.kill();
         }
         let status = process.child.wait().expect("it is our child");
-        assert!(over, "it does not end:\n{log}");
+        assert!(exited, "it does not end:\n{log}");
         (status, log)
     }
 
@@ -198,11 +198,11 @@ impl Drop for Node {
 }
 
 /// Changes the owner of a folder with all in it.
-fn give(path: &Path, user: u32) {
+fn chown_recursive(path: &Path, user: u32) {
     chown(path, Some(user), Some(user)).expect("root may");
     if path.is_dir() {
         for entry in std::fs::read_dir(path).expect("it is a folder") {
-            give(&entry.expect("listed").path(), user);
+            chown_recursive(&entry.expect("listed").path(), user);
         }
     }
 }

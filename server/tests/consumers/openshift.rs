@@ -3,9 +3,9 @@
 
 use quorate_net::tls::TlsInfo;
 
-use crate::asking::{client, has, identity, page, put};
 use crate::authority::Authority;
 use crate::node::Node;
+use crate::requests::{client, client_tls, has_key, http_get, put};
 
 const FLAGS: &str = "
     --logger=zap
@@ -64,58 +64,58 @@ const PROXY: &str = r#"grpc-proxy start
     --tls-min-version TLS1.2"#;
 
 /// A container of the pod, with its certificates.
-fn container(authority: &Authority) -> Node {
+fn container(ca: &Authority) -> Node {
     let node = Node::new();
     let certificates = "/etc/kubernetes/static-pod-certs";
-    for (name, ca) in [
+    for (name, ca_file) in [
         ("peer", "server"),
         ("serving", "server"),
         ("serving-metrics", "metrics"),
     ] {
         let path = format!("{certificates}/secrets/etcd-all-certs/etcd-{name}-master-0");
-        let ca = format!("{certificates}/configmaps/etcd-all-bundles/{ca}-ca-bundle.crt");
-        node.install(authority, &path, &ca);
+        let ca_file = format!("{certificates}/configmaps/etcd-all-bundles/{ca_file}-ca-bundle.crt");
+        node.install(ca, &path, &ca_file);
     }
     node
 }
 
 #[tokio::test]
-async fn the_pod_serves_on_all_its_addresses_and_the_proxy_hands_on_its_metrics() {
-    let authority = Authority::new();
-    let identity = identity(&authority);
-    let mut member = container(&authority);
+async fn pod_serves_on_all_addresses_and_the_proxy_forwards_its_metrics() {
+    let ca = Authority::new();
+    let identity = client_tls(&ca);
+    let mut member = container(&ca);
     member.set_flags(FLAGS);
     member.set_variables(VARIABLES);
     // The first one is made while the cluster is installed.
     member.set_variable("ETCD_INITIAL_CLUSTER_STATE", "new");
     member.launch();
     member.wait_for_log("ready to serve client requests");
-    let calls = client(&member.moved("https://IP:2379"), &identity);
-    put(&calls, "k").await;
+    let etcd = client(&member.localize("https://IP:2379"), &identity);
+    put(&etcd, "k").await;
     let socket = member.path("127.0.0.2:0");
     let local = TlsInfo {
         server_name: "localhost".to_owned(),
         ..identity.clone()
     };
     let local = client(&format!("unixs://{}", socket.display()), &local);
-    assert!(has(&local, "k").await);
+    assert!(has_key(&local, "k").await);
 
-    let mut proxy = container(&authority);
-    let metrics = member.moved("https://IP:9978");
+    let mut proxy = container(&ca);
+    let metrics = member.localize("https://IP:9978");
     proxy.set_flags(&PROXY.replace("MEMBER", &metrics));
     proxy.launch();
     proxy.wait_for_log("started gRPC proxy");
-    for page_of_metrics in [
+    for metrics_url in [
         format!("{metrics}/metrics"),
-        proxy.moved("https://IP:9979/metrics"),
+        proxy.localize("https://IP:9979/metrics"),
     ] {
-        let (code, text) = page(&page_of_metrics, &identity).await.expect("it answers");
-        let is_member = text.lines().any(|line| line == "etcd_server_has_leader 1");
-        assert!(code == 200 && is_member, "{page_of_metrics}: {text}");
+        let (code, text) = http_get(&metrics_url, &identity).await.expect("it answers");
+        let has_member_metrics = text.lines().any(|line| line == "etcd_server_has_leader 1");
+        assert!(code == 200 && has_member_metrics, "{metrics_url}: {text}");
     }
 
     member.set_variable("ETCD_INITIAL_CLUSTER_STATE", "existing");
     member.terminate();
     member.launch();
-    assert!(has(&calls, "k").await);
+    assert!(has_key(&etcd, "k").await);
 }

@@ -3,8 +3,8 @@
 use quorate_net::client::Client;
 use quorate_net::tls::TlsInfo;
 
-use crate::asking::{add_learner, client, has, until_taken};
 use crate::node::Node;
+use crate::requests::{add_learner, client, has_key, retry_until_accepted};
 
 const FLAGS: &str = "
     --name=NAME
@@ -21,7 +21,7 @@ const VARIABLES: &str = "
     ETCD_DATA_DIR=/var/lib/etcd";
 
 /// Gives the pod what the operator's template and configuration map say now.
-fn fill(pod: &mut Node, number: usize, cluster: &str) {
+fn configure(pod: &mut Node, number: usize, cluster: &str) {
     let name = format!("sample-{number}");
     let state = if cluster.contains(',') {
         "existing"
@@ -35,40 +35,40 @@ fn fill(pod: &mut Node, number: usize, cluster: &str) {
     pod.set_variables(&variables.replace("=CLUSTER", &format!("={cluster}")));
 }
 
-fn calls(pod: &Node) -> Client {
-    client(&pod.moved("http://IP:2379"), &TlsInfo::default())
+fn client_for(pod: &Node) -> Client {
+    client(&pod.localize("http://IP:2379"), &TlsInfo::default())
 }
 
 /// The operator reads a key that need not be there, and then the status.
-async fn check(pod: &Node) {
-    let calls = calls(pod);
-    assert!(!has(&calls, "health").await);
-    let status = calls.status().await.expect("it serves");
+async fn check_health(pod: &Node) {
+    let etcd = client_for(pod);
+    assert!(!has_key(&etcd, "health").await);
+    let status = etcd.status().await.expect("it serves");
     assert!(status.errors.is_empty(), "{status:?}");
 }
 
 #[tokio::test]
-async fn a_cluster_grows_by_one_pod_after_the_other() {
+async fn cluster_grows_one_pod_at_a_time() {
     let mut pods = vec![Node::new()];
-    let mut cluster = pods[0].moved("sample-0=http://IP:2380");
-    fill(&mut pods[0], 0, &cluster);
+    let mut cluster = pods[0].localize("sample-0=http://IP:2380");
+    configure(&mut pods[0], 0, &cluster);
     pods[0].launch();
-    check(&pods[0]).await;
+    check_health(&pods[0]).await;
     for number in 1..3 {
         let mut pod = Node::new();
-        let peer_url = pod.moved("http://IP:2380");
-        let leader = calls(&pods[0]);
+        let peer_url = pod.localize("http://IP:2380");
+        let leader = client_for(&pods[0]);
         let id = add_learner(&leader, &peer_url).await;
         cluster = format!("{cluster},sample-{number}={peer_url}");
-        fill(&mut pod, number, &cluster);
+        configure(&mut pod, number, &cluster);
         pod.launch();
-        until_taken(async || leader.member_promote(id).await).await;
-        check(&pod).await;
+        retry_until_accepted(async || leader.member_promote(id).await).await;
+        check_health(&pod).await;
         pods.push(pod);
     }
     // A pod that is made anew gets the map of today.
-    fill(&mut pods[0], 0, &cluster);
+    configure(&mut pods[0], 0, &cluster);
     pods[0].terminate();
     pods[0].launch();
-    check(&pods[0]).await;
+    check_health(&pods[0]).await;
 }

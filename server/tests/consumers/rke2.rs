@@ -1,13 +1,13 @@
 //! The static pod of rke2: one configuration file, which lies in the data directory among files of the supervisor.
 
-use crate::asking::{client, has, identity, page, put, until_ok};
 use crate::authority::Authority;
 use crate::node::Node;
+use crate::requests::{client, client_tls, has_key, http_get, put, wait_until_ok};
 
-const DIRECTORY: &str = "/var/lib/rancher/rke2/server/db/etcd";
+const DATA_DIR: &str = "/var/lib/rancher/rke2/server/db/etcd";
 
 /// With a key that no version knows, as the extra arguments of users bring them.
-const FILE: &str = "
+const CONFIG_FILE: &str = "
 advertise-client-urls: https://IP:2379
 client-transport-security:
   cert-file: /var/lib/rancher/rke2/server/tls/etcd/server-client.crt
@@ -40,43 +40,43 @@ snapshot-count: 10000
 ";
 
 #[tokio::test]
-async fn the_file_in_the_data_directory_starts_a_member_that_leaves_the_others_alone() {
-    let authority = Authority::new();
-    let identity = identity(&authority);
+async fn config_file_in_the_data_directory_works_and_supervisor_files_are_preserved() {
+    let ca = Authority::new();
+    let identity = client_tls(&ca);
     let mut node = Node::new();
     let tls = "/var/lib/rancher/rke2/server/tls/etcd";
-    for (name, ca) in [
+    for (name, ca_file) in [
         ("server-client", "server-ca.crt"),
         ("peer-server-client", "peer-ca.crt"),
     ] {
-        node.install(&authority, &format!("{tls}/{name}"), &format!("{tls}/{ca}"));
+        node.install(&ca, &format!("{tls}/{name}"), &format!("{tls}/{ca_file}"));
     }
-    let of_supervisor = ["config", "name", "tombstone"];
-    let text = node.moved(FILE);
-    for name in of_supervisor {
-        node.write(&format!("{DIRECTORY}/{name}"), &text);
+    let supervisor_files = ["config", "name", "tombstone"];
+    let text = node.localize(CONFIG_FILE);
+    for name in supervisor_files {
+        node.write(&format!("{DATA_DIR}/{name}"), &text);
     }
-    node.set_flags(&format!("--config-file={DIRECTORY}/config"));
-    let probe = node.moved("http://127.0.0.1:2381/health?serializable=true");
-    let calls = client(&node.moved("https://127.0.0.1:2379"), &identity);
+    node.set_flags(&format!("--config-file={DATA_DIR}/config"));
+    let probe = node.localize("http://127.0.0.1:2381/health?serializable=true");
+    let etcd = client(&node.localize("https://127.0.0.1:2379"), &identity);
     for is_first in [true, false] {
         node.launch();
-        until_ok(&probe).await;
+        wait_until_ok(&probe).await;
         if is_first {
             node.wait_for_log("\"unknown key in the configuration file\",\"key\":\"no-such-key\"");
-            put(&calls, "k").await;
+            put(&etcd, "k").await;
         }
-        assert!(has(&calls, "k").await);
-        let status = calls.status().await.expect("it serves");
+        assert!(has_key(&etcd, "k").await);
+        let status = etcd.status().await.expect("it serves");
         assert!(!status.is_learner && status.errors.is_empty(), "{status:?}");
-        let health = page(&node.moved("https://127.0.0.1:2382/health"), &identity).await;
+        let health = http_get(&node.localize("https://127.0.0.1:2382/health"), &identity).await;
         assert_eq!(health.expect("it answers").0, 200);
         node.terminate();
     }
     // By this the supervisor sees that there is a member.
-    assert!(node.path(&format!("{DIRECTORY}/member/wal")).is_dir());
-    for name in of_supervisor {
-        let left = std::fs::read_to_string(node.path(&format!("{DIRECTORY}/{name}")));
-        assert_eq!(left.expect("it is left alone"), text);
+    assert!(node.path(&format!("{DATA_DIR}/member/wal")).is_dir());
+    for name in supervisor_files {
+        let content = std::fs::read_to_string(node.path(&format!("{DATA_DIR}/{name}")));
+        assert_eq!(content.expect("it is left alone"), text);
     }
 }

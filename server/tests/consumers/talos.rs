@@ -2,11 +2,12 @@
 
 use quorate_net::tls::{TlsInfo, TlsVersion};
 
-use crate::asking::{
-    add_learner, client, has, identity, page, put, until_ok, until_refused_otherwise, until_taken,
-};
 use crate::authority::Authority;
 use crate::node::Node;
+use crate::requests::{
+    add_learner, client, client_tls, has_key, http_get, put, retry_until_accepted,
+    retry_until_other_error, wait_until_ok,
+};
 
 /// `feature-gates` comes twice, and both count.
 const FLAGS: &str = "
@@ -38,11 +39,11 @@ const FLAGS: &str = "
 /// As on ARM.
 const VARIABLES: &str = "ETCD_UNSUPPORTED_ARCH=arm64";
 
-fn machine(authority: &Authority, name: &str, others: &str, state: &str) -> Node {
+fn machine(ca: &Authority, name: &str, others: &str, state: &str) -> Node {
     let mut node = Node::new();
     for certificate in ["server", "peer"] {
         let path = format!("/system/secrets/etcd/{certificate}");
-        node.install(authority, &path, "/system/secrets/etcd/ca.crt");
+        node.install(ca, &path, "/system/secrets/etcd/ca.crt");
     }
     let cluster = format!("{others}{name}=https://IP:2380");
     let flags = FLAGS.replace("NAME", name).replace("STATE", state);
@@ -55,45 +56,45 @@ fn machine(authority: &Authority, name: &str, others: &str, state: &str) -> Node
 }
 
 #[tokio::test]
-async fn a_machine_joins_as_a_learner_and_nobody_needs_root() {
-    let authority = Authority::new();
-    let identity = identity(&authority);
-    let mut first = machine(&authority, "talos-1", "", "new");
+async fn machine_joins_as_a_learner_without_root_privileges() {
+    let ca = Authority::new();
+    let identity = client_tls(&ca);
+    let mut first = machine(&ca, "talos-1", "", "new");
     first.launch();
-    let health = first.moved("http://127.0.0.1:2381/health");
-    until_ok(&health).await;
+    let health = first.localize("http://127.0.0.1:2381/health");
+    wait_until_ok(&health).await;
     first.wait_for_log("\"feature-gates\":\"CompactHashCheck=true,InitialCorruptCheck=true\"");
-    let endpoint = first.moved("https://IP:2379");
-    let calls = client(&endpoint, &identity);
-    put(&calls, "k").await;
+    let endpoint = first.localize("https://IP:2379");
+    let etcd = client(&endpoint, &identity);
+    put(&etcd, "k").await;
 
-    let old = TlsInfo {
+    let tls12 = TlsInfo {
         max_version: Some(TlsVersion::Tls12),
         ..identity.clone()
     };
-    let page = async |url: &str, identity| page(&first.moved(url), identity).await;
-    assert!(page("https://IP:2382/health", &old).await.is_err());
-    let health = page("https://IP:2382/health", &identity).await;
+    let get = async |url: &str, identity| http_get(&first.localize(url), identity).await;
+    assert!(get("https://IP:2382/health", &tls12).await.is_err());
+    let health = get("https://IP:2382/health", &identity).await;
     assert_eq!(health.expect("it answers").0, 200);
-    let health = page("https://IP:2379/health", &identity).await;
+    let health = get("https://IP:2379/health", &identity).await;
     assert!(!matches!(health, Ok((200, _))), "it is for calls alone");
 
-    let others = first.moved("talos-1=https://IP:2380,");
-    let mut second = machine(&authority, "talos-2", &others, "existing");
-    let peer_url = second.moved("https://IP:2380");
-    let id = add_learner(&calls, &peer_url).await;
+    let others = first.localize("talos-1=https://IP:2380,");
+    let mut second = machine(&ca, "talos-2", &others, "existing");
+    let peer_url = second.localize("https://IP:2380");
+    let id = add_learner(&etcd, &peer_url).await;
     // A second try after a failed one: Talos knows it by these words. Within the same second etcd has others.
-    let same_second = "etcdserver: member ID already exist";
-    let again = until_refused_otherwise(same_second, async || {
-        calls.member_add(vec![peer_url.clone()], true).await
+    let duplicate_id = "etcdserver: member ID already exist";
+    let again = retry_until_other_error(duplicate_id, async || {
+        etcd.member_add(vec![peer_url.clone()], true).await
     });
     assert_eq!(again.await, "etcdserver: Peer URLs already exists");
     second.launch();
-    until_taken(async || calls.member_promote(id).await).await;
-    until_ok(&second.moved("http://127.0.0.1:2381/health")).await;
-    let joined = client(&second.moved("https://IP:2379"), &identity);
-    assert!(has(&joined, "k").await);
+    retry_until_accepted(async || etcd.member_promote(id).await).await;
+    wait_until_ok(&second.localize("http://127.0.0.1:2381/health")).await;
+    let joined = client(&second.localize("https://IP:2379"), &identity);
+    assert!(has_key(&joined, "k").await);
     second.terminate();
     second.launch();
-    assert!(has(&calls, "k").await);
+    assert!(has_key(&etcd, "k").await);
 }

@@ -15,7 +15,7 @@ async fn auth(member: &Member) -> AuthClient<Channel> {
     AuthClient::new(member.channel().await)
 }
 
-pub(crate) fn with<T>(token: &str, message: T) -> Request<T> {
+pub(crate) fn with_token<T>(token: &str, message: T) -> Request<T> {
     let mut request = Request::new(message);
     if !token.is_empty() {
         let token = token.parse().expect("it is ASCII");
@@ -74,7 +74,12 @@ async fn put(member: &Member, token: &str, key: &'static str) -> Result<(), Stat
         key: Bytes::from_static(key.as_bytes()),
         ..pb::PutRequest::default()
     };
-    member.kv().await.put(with(token, put)).await.map(drop)
+    member
+        .kv()
+        .await
+        .put(with_token(token, put))
+        .await
+        .map(drop)
 }
 
 async fn get(member: &Member, token: &str, key: &'static str) -> Result<(), Status> {
@@ -82,16 +87,21 @@ async fn get(member: &Member, token: &str, key: &'static str) -> Result<(), Stat
         key: Bytes::from_static(key.as_bytes()),
         ..pb::RangeRequest::default()
     };
-    member.kv().await.range(with(token, range)).await.map(drop)
+    member
+        .kv()
+        .await
+        .range(with_token(token, range))
+        .await
+        .map(drop)
 }
 
-fn refusal(result: Result<(), Status>) -> (Code, String) {
+fn code_and_message(result: Result<(), Status>) -> (Code, String) {
     let status = result.expect_err("it is refused");
     (status.code(), status.message().to_owned())
 }
 
 #[tokio::test]
-async fn users_do_what_their_roles_allow_and_nothing_else() {
+async fn users_are_limited_to_their_role_permissions() {
     let member = Member::alone();
     set_up(&member).await.expect("nobody is asked for yet");
     let alice = login(&member, "alice", "ap")
@@ -103,22 +113,25 @@ async fn users_do_what_their_roles_allow_and_nothing_else() {
         Code::PermissionDenied,
         "etcdserver: permission denied".to_owned(),
     );
-    assert_eq!(refusal(put(&member, &alice, "x").await), denied);
-    assert_eq!(refusal(get(&member, &alice, "x").await), denied);
-    let nobody = (
+    assert_eq!(code_and_message(put(&member, &alice, "x").await), denied);
+    assert_eq!(code_and_message(get(&member, &alice, "x").await), denied);
+    let no_user = (
         Code::InvalidArgument,
         "etcdserver: user name is empty".to_owned(),
     );
-    assert_eq!(refusal(put(&member, "", "k").await), nobody);
-    assert_eq!(refusal(get(&member, "", "k").await), nobody);
+    assert_eq!(code_and_message(put(&member, "", "k").await), no_user);
+    assert_eq!(code_and_message(get(&member, "", "k").await), no_user);
     let invalid = (
         Code::Unauthenticated,
         "etcdserver: invalid auth token".to_owned(),
     );
-    assert_eq!(refusal(get(&member, "invented.1", "k").await), invalid);
+    assert_eq!(
+        code_and_message(get(&member, "invented.1", "k").await),
+        invalid
+    );
     let wrong = login(&member, "alice", "wrong").await.map(drop);
     assert_eq!(
-        refusal(wrong),
+        code_and_message(wrong),
         (
             Code::InvalidArgument,
             "etcdserver: authentication failed, invalid user ID or password".to_owned()
@@ -131,18 +144,21 @@ async fn users_do_what_their_roles_allow_and_nothing_else() {
     let delete = pb::AuthUserDeleteRequest {
         name: "alice".into(),
     };
-    let refused = auth(&member)
+    let rejected = auth(&member)
         .await
-        .user_delete(with(&alice, delete.clone()))
+        .user_delete(with_token(&alice, delete.clone()))
         .await;
-    assert_eq!(refusal(refused.map(drop)), denied);
-    let deleted = auth(&member).await.user_delete(with(&root, delete)).await;
+    assert_eq!(code_and_message(rejected.map(drop)), denied);
+    let deleted = auth(&member)
+        .await
+        .user_delete(with_token(&root, delete))
+        .await;
     deleted.expect("root may");
-    assert_eq!(refusal(get(&member, &alice, "k").await), invalid);
+    assert_eq!(code_and_message(get(&member, &alice, "k").await), invalid);
 }
 
 #[tokio::test]
-async fn a_role_that_is_granted_less_has_less() {
+async fn regranting_a_range_can_reduce_its_permission() {
     let member = Member::alone();
     set_up(&member).await.expect("nobody is asked for yet");
     let root = login(&member, "root", "rp").await.expect("it is right");
@@ -157,7 +173,7 @@ async fn a_role_that_is_granted_less_has_less() {
             }),
         };
         let mut auth = auth(&member).await;
-        let granted = auth.role_grant_permission(with(&root, grant)).await;
+        let granted = auth.role_grant_permission(with_token(&root, grant)).await;
         granted.expect("root may");
         let alice = login(&member, "alice", "ap").await.expect("it is right");
         get(&member, &alice, "l").await.expect("alice may");
@@ -170,7 +186,7 @@ async fn a_role_that_is_granted_less_has_less() {
 }
 
 #[tokio::test]
-async fn auth_outlives_a_restart_and_tokens_do_not() {
+async fn restart_preserves_auth_but_invalidates_tokens() {
     let mut member = Member::alone();
     set_up(&member).await.expect("nobody is asked for yet");
     let before = login(&member, "alice", "ap")
@@ -182,7 +198,7 @@ async fn auth_outlives_a_restart_and_tokens_do_not() {
         Code::Unauthenticated,
         "etcdserver: invalid auth token".to_owned(),
     );
-    assert_eq!(refusal(get(&member, &before, "k").await), invalid);
+    assert_eq!(code_and_message(get(&member, &before, "k").await), invalid);
     let alice = login(&member, "alice", "ap")
         .await
         .expect("the password is still right");
@@ -190,7 +206,7 @@ async fn auth_outlives_a_restart_and_tokens_do_not() {
 }
 
 #[tokio::test]
-async fn a_client_whose_token_has_ended_logs_in_again() {
+async fn client_logs_in_again_when_its_token_is_invalidated() {
     let member = Member::alone();
     set_up(&member).await.expect("nobody is asked for yet");
     let client = Client::new(Config {
@@ -203,14 +219,14 @@ async fn a_client_whose_token_has_ended_logs_in_again() {
     });
     let client = client.expect("it has an endpoint");
     let root = login(&member, "root", "rp").await.expect("it is right");
-    let end_tokens = async || {
+    let invalidate_tokens = async || {
         let change = pb::AuthUserChangePasswordRequest {
             name: "alice".into(),
             password: "ap".into(),
             ..pb::AuthUserChangePasswordRequest::default()
         };
         let mut auth = auth(&member).await;
-        let changed = auth.user_change_password(with(&root, change)).await;
+        let changed = auth.user_change_password(with_token(&root, change)).await;
         changed.expect("root may");
     };
     let put = pb::PutRequest {
@@ -218,10 +234,10 @@ async fn a_client_whose_token_has_ended_logs_in_again() {
         ..pb::PutRequest::default()
     };
     client.put(put.clone()).await.expect("it has no token yet");
-    end_tokens().await;
+    invalidate_tokens().await;
     client.put(put.clone()).await.expect("its token has ended");
 
-    end_tokens().await;
+    invalidate_tokens().await;
     let mut watches = client.watches();
     let create = pb::WatchCreateRequest {
         key: "k".into(),
@@ -229,14 +245,14 @@ async fn a_client_whose_token_has_ended_logs_in_again() {
         ..pb::WatchCreateRequest::default()
     };
     watches.add(create).await;
-    let (_, seen) = watches.next().await.expect("it is watched all the same");
-    assert_eq!((seen.canceled, seen.events.len()), (false, 2));
+    let (_, response) = watches.next().await.expect("it is watched all the same");
+    assert_eq!((response.canceled, response.events.len()), (false, 2));
 
-    end_tokens().await;
+    invalidate_tokens().await;
     let late = client.put(pb::PutRequest {
         key: "x".into(),
         ..put
     });
-    let refused = late.await.expect_err("it is not alice's");
-    assert_eq!(refused.to_string(), "etcdserver: permission denied");
+    let rejected = late.await.expect_err("it is not alice's");
+    assert_eq!(rejected.to_string(), "etcdserver: permission denied");
 }

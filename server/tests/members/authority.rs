@@ -42,12 +42,12 @@ impl Authority {
 
     /// Writes `name.pem` and `name.key`, in place of what is there: a certificate for servers and clients.
     pub(crate) fn issue(&self, name: &str, common_name: &str, hosts: &[&str]) {
-        self.issue_as(name, common_name, hosts, |_| {});
+        self.issue_with(name, common_name, hosts, |_| {});
     }
 
     /// The same, expired yesterday.
     pub(crate) fn issue_expired(&self, name: &str, common_name: &str, hosts: &[&str]) {
-        self.issue_as(name, common_name, hosts, |parameters| {
+        self.issue_with(name, common_name, hosts, |parameters| {
             parameters.not_before = (SystemTime::now() - 2 * DAY).into();
             parameters.not_after = (SystemTime::now() - DAY).into();
         });
@@ -55,17 +55,17 @@ impl Authority {
 
     /// The same, with a serial number to revoke.
     pub(crate) fn issue_numbered(&self, name: &str, common_name: &str, serial: u64) {
-        self.issue_as(name, common_name, &[], |parameters| {
+        self.issue_with(name, common_name, &[], |parameters| {
             parameters.serial_number = Some(SerialNumber::from(serial));
         });
     }
 
-    fn issue_as(
+    fn issue_with(
         &self,
         name: &str,
         common_name: &str,
         hosts: &[&str],
-        change: impl FnOnce(&mut CertificateParams),
+        customize: impl FnOnce(&mut CertificateParams),
     ) {
         let hosts: Vec<_> = hosts.iter().map(|host| (*host).to_owned()).collect();
         let mut parameters = CertificateParams::new(hosts).expect("they are hosts");
@@ -78,7 +78,7 @@ impl Authority {
             ExtendedKeyUsagePurpose::ServerAuth,
             ExtendedKeyUsagePurpose::ClientAuth,
         ];
-        change(&mut parameters);
+        customize(&mut parameters);
         let key = KeyPair::generate().expect("a key");
         let signed = parameters.signed_by(&key, &self.issuer);
         let certificate = signed.expect("a certificate").pem();

@@ -17,14 +17,14 @@ use tonic::{Code, Request, Status};
 use crate::authority::Authority;
 use crate::support::Member;
 
-const HERE: &[&str] = &["localhost", "127.0.0.1"];
+const LOCAL_HOSTS: &[&str] = &["localhost", "127.0.0.1"];
 
 /// A member that has no listener for clients but `https`, with the authority's certificate `server`.
-pub(crate) fn secure(authority: &Authority, flags: &[&str]) -> Member {
-    authority.issue("server", "", HERE);
+pub(crate) fn tls_member(ca: &Authority, flags: &[&str]) -> Member {
+    ca.issue("server", "", LOCAL_HOSTS);
     let member = Member::cluster(1).remove(0);
     let url = format!("https://{}", member.client_address());
-    let (certificate, key) = (authority.path("server.pem"), authority.path("server.key"));
+    let (certificate, key) = (ca.path("server.pem"), ca.path("server.key"));
     let listening = [
         "--listen-client-urls",
         &url,
@@ -38,18 +38,18 @@ pub(crate) fn secure(authority: &Authority, flags: &[&str]) -> Member {
 }
 
 /// One that demands certificates of this authority.
-fn mutual(authority: &Authority, flags: &[&str]) -> Member {
-    let member = secure(authority, &["--client-cert-auth"]);
+fn mutual_tls_member(ca: &Authority, flags: &[&str]) -> Member {
+    let member = tls_member(ca, &["--client-cert-auth"]);
     member
-        .with(&["--trusted-ca-file", &authority.certificate()])
+        .with(&["--trusted-ca-file", &ca.certificate()])
         .with(flags)
 }
 
 /// What a client needs to trust the authority; with one of its certificates, if it has one.
-fn client(authority: &Authority, name: Option<&str>) -> TlsInfo {
-    let file = |end: &str| name.map(|name| authority.path(&format!("{name}.{end}")));
+fn client_tls(ca: &Authority, name: Option<&str>) -> TlsInfo {
+    let file = |extension: &str| name.map(|name| ca.path(&format!("{name}.{extension}")));
     TlsInfo {
-        trusted_ca_file: authority.certificate(),
+        trusted_ca_file: ca.certificate(),
         cert_file: file("pem").unwrap_or_default(),
         key_file: file("key").unwrap_or_default(),
         ..TlsInfo::default()
@@ -65,7 +65,7 @@ async fn connect(member: &Member, info: &TlsInfo) -> io::Result<ClientStream<Tcp
 /// A gRPC connection.
 async fn channel(member: &Member, info: &TlsInfo) -> Result<Channel, Status> {
     let tls = ClientTls::new(info).expect("the files are there");
-    let tls = tls.offering(&["h2"]);
+    let tls = tls.with_alpn_protocols(&["h2"]);
     let address = member.client_address();
     let connector = tower::service_fn(move |_| {
         let (tls, address) = (tls.clone(), address.clone());
@@ -94,7 +94,7 @@ async fn put(member: &Member, info: &TlsInfo, key: &str) -> Result<(), Status> {
 }
 
 /// An HTTP/1 request; gives the whole answer, which must end as TLS demands.
-async fn ask(
+async fn http_request(
     stream: &mut (impl tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin),
     head: &str,
     body: &str,
@@ -104,132 +104,132 @@ async fn ask(
         body.len()
     );
     stream.write_all(request.as_bytes()).await.expect("written");
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await.expect("answered");
-    answer
+    let mut response = String::new();
+    stream
+        .read_to_string(&mut response)
+        .await
+        .expect("answered");
+    response
 }
 
 #[tokio::test]
-async fn only_certificates_of_the_authority_and_of_their_time_are_let_in() {
-    let authority = Authority::new();
-    let mut member = mutual(&authority, &[]);
+async fn only_unexpired_certificates_from_the_trusted_ca_are_accepted() {
+    let ca = Authority::new();
+    let mut member = mutual_tls_member(&ca, &[]);
     member.start();
-    authority.issue("alice", "alice", &[]);
-    put(&member, &client(&authority, Some("alice")), "k")
+    ca.issue("alice", "alice", &[]);
+    put(&member, &client_tls(&ca, Some("alice")), "k")
         .await
         .expect("alice is let in");
 
-    put(&member, &client(&authority, None), "k")
+    put(&member, &client_tls(&ca, None), "k")
         .await
         .expect_err("no certificate");
-    authority.issue_expired("old", "alice", &[]);
-    put(&member, &client(&authority, Some("old")), "k")
+    ca.issue_expired("old", "alice", &[]);
+    put(&member, &client_tls(&ca, Some("old")), "k")
         .await
         .expect_err("an expired one");
     let other = Authority::new();
     other.issue("alice", "alice", &[]);
     let foreign = TlsInfo {
-        trusted_ca_file: authority.certificate(),
-        ..client(&other, Some("alice"))
+        trusted_ca_file: ca.certificate(),
+        ..client_tls(&other, Some("alice"))
     };
     put(&member, &foreign, "k")
         .await
         .expect_err("a foreign one");
     member.wait_for_log("rejected connection on client endpoint");
     // And the client looks at the server's.
-    let stranger = client(&other, Some("alice"));
-    let refused = connect(&member, &stranger).await;
-    refused.expect_err("the server is of another authority");
+    let distrusting = client_tls(&other, Some("alice"));
+    let rejected = connect(&member, &distrusting).await;
+    rejected.expect_err("the server is of another authority");
     // Plain text is not understood.
     let mut plain = TcpStream::connect(member.client_address()).await.unwrap();
     plain
         .write_all(b"GET /version HTTP/1.1\r\n\r\n")
         .await
         .unwrap();
-    let mut answer = Vec::new();
-    let _ = plain.read_to_end(&mut answer).await;
-    assert!(!answer.starts_with(b"HTTP"), "{answer:?}");
+    let mut response = Vec::new();
+    let _ = plain.read_to_end(&mut response).await;
+    assert!(!response.starts_with(b"HTTP"), "{response:?}");
 }
 
 #[tokio::test]
-async fn revoked_numbers_and_hosts_that_are_not_listed_are_refused() {
-    let authority = Authority::new();
-    authority.revoke(&[]);
-    let mut member = mutual(
-        &authority,
-        &["--client-crl-file", &authority.path("crl.der")],
-    );
+async fn revoked_certificates_and_unlisted_hostnames_are_rejected() {
+    let ca = Authority::new();
+    ca.revoke(&[]);
+    let mut member = mutual_tls_member(&ca, &["--client-crl-file", &ca.path("crl.der")]);
     member.start();
-    authority.issue_numbered("alice", "alice", 4711);
-    let alice = client(&authority, Some("alice"));
+    ca.issue_numbered("alice", "alice", 4711);
+    let alice = client_tls(&ca, Some("alice"));
     put(&member, &alice, "k").await.expect("not revoked yet");
-    authority.revoke(&[1, 4711]);
+    ca.revoke(&[1, 4711]);
     put(&member, &alice, "k").await.expect_err("revoked");
 
-    let mut member = mutual(
-        &authority,
+    let mut member = mutual_tls_member(
+        &ca,
         &[
             "--client-cert-allowed-hostname",
             "a.example.com,b.example.com",
         ],
     );
     member.start();
-    authority.issue("here", "", &["b.example.com"]);
-    authority.issue("there", "", &["c.example.com"]);
-    put(&member, &client(&authority, Some("here")), "k")
+    ca.issue("here", "", &["b.example.com"]);
+    ca.issue("there", "", &["c.example.com"]);
+    put(&member, &client_tls(&ca, Some("here")), "k")
         .await
         .expect("it is listed");
-    put(&member, &client(&authority, Some("there")), "k")
+    put(&member, &client_tls(&ca, Some("there")), "k")
         .await
         .expect_err("it is not");
 }
 
 #[tokio::test]
-async fn a_new_certificate_is_shown_while_the_member_runs() {
-    let authority = Authority::new();
-    let mut member = secure(&authority, &[]);
+async fn server_certificate_is_reloaded_without_a_restart() {
+    let ca = Authority::new();
+    let mut member = tls_member(&ca, &[]);
     member.start();
-    let shown = async || {
-        let stream = connect(&member, &client(&authority, None)).await;
+    let served_certificate = async || {
+        let stream = connect(&member, &client_tls(&ca, None)).await;
         let stream = stream.expect("it shakes hands");
         let certificates = stream.get_ref().1.peer_certificates();
         certificates.expect("it shows one")[0].to_vec()
     };
-    let before = shown().await;
-    assert_eq!(before, shown().await);
-    authority.issue("server", "anew", HERE);
-    assert_ne!(before, shown().await);
+    let before = served_certificate().await;
+    assert_eq!(before, served_certificate().await);
+    ca.issue("server", "anew", LOCAL_HOSTS);
+    assert_ne!(before, served_certificate().await);
 }
 
 #[tokio::test]
 async fn one_port_serves_plain_text_and_tls() {
-    let authority = Authority::new();
-    let member = secure(&authority, &["--host-whitelist", "localhost"]);
+    let ca = Authority::new();
+    let member = tls_member(&ca, &["--host-whitelist", "localhost"]);
     let both = format!("http://{0},https://{0}", member.client_address());
     let mut member = member.with(&["--listen-client-urls", &both]);
     member.start();
-    let info = client(&authority, None);
+    let info = client_tls(&ca, None);
     put(&member, &info, "k").await.expect("gRPC by TLS");
     let plain = member.kv().await.put(put_request("k", Vec::new())).await;
     plain.expect("gRPC in plain text");
 
     let mut stream = connect(&member, &info).await.expect("it shakes hands");
-    let answer = ask(&mut stream, "GET /version", "").await;
-    assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
-    assert!(answer.contains("\"etcdserver\":\"3.7.4\""), "{answer}");
+    let response = http_request(&mut stream, "GET /version", "").await;
+    assert!(response.starts_with("HTTP/1.1 200"), "{response}");
+    assert!(response.contains("\"etcdserver\":\"3.7.4\""), "{response}");
     // The white list of hosts is for plain text.
     let mut stream = TcpStream::connect(member.client_address()).await.unwrap();
-    let answer = ask(&mut stream, "GET /version", "").await;
-    assert!(answer.starts_with("HTTP/1.1 421"), "{answer}");
+    let response = http_request(&mut stream, "GET /version", "").await;
+    assert!(response.starts_with("HTTP/1.1 421"), "{response}");
 }
 
 #[tokio::test]
-async fn pages_have_listeners_of_their_own() {
-    let authority = Authority::new();
+async fn http_and_metrics_listeners_serve_tls() {
+    let ca = Authority::new();
     let port = || format!("https://127.0.0.1:{}", crate::support::free_port());
     let (http, metrics) = (port(), port());
-    let mut member = secure(
-        &authority,
+    let mut member = tls_member(
+        &ca,
         &[
             "--listen-client-http-urls",
             &http,
@@ -238,10 +238,10 @@ async fn pages_have_listeners_of_their_own() {
         ],
     );
     member.start();
-    let info = client(&authority, None);
+    let info = client_tls(&ca, None);
     put(&member, &info, "k").await.expect("gRPC");
     let tls = ClientTls::new(&info).expect("the files are there");
-    for (url, path, is_there) in [
+    for (url, path, exists) in [
         (&http, "/version", true),
         (&metrics, "/metrics", true),
         (&metrics, "/version", false),
@@ -249,25 +249,25 @@ async fn pages_have_listeners_of_their_own() {
         let address = url.trim_start_matches("https://");
         let stream = TcpStream::connect(address).await.expect("it listens");
         let mut stream = tls.connect("127.0.0.1", stream).await.expect("shaken");
-        let answer = ask(&mut stream, &format!("GET {path}"), "").await;
-        let code = if is_there {
+        let response = http_request(&mut stream, &format!("GET {path}"), "").await;
+        let code = if exists {
             "HTTP/1.1 200"
         } else {
             "HTTP/1.1 404"
         };
-        assert!(answer.starts_with(code), "{path}: {answer}");
+        assert!(response.starts_with(code), "{path}: {response}");
     }
 }
 
 #[tokio::test]
-async fn large_answers_arrive_whole_in_both_versions() {
-    let authority = Authority::new();
-    let mut member = secure(&authority, &[]);
+async fn large_responses_arrive_intact_over_tls_1_2_and_1_3() {
+    let ca = Authority::new();
+    let mut member = tls_member(&ca, &[]);
     member.start();
     for version in ["TLS1.2", "TLS1.3"] {
         let info = TlsInfo {
             max_version: TlsVersion::parse(version).expect("there is"),
-            ..client(&authority, None)
+            ..client_tls(&ca, None)
         };
         let mut kv = KvClient::new(channel(&member, &info).await.expect("connected"));
         kv = kv.max_decoding_message_size(64 << 20);
@@ -281,60 +281,63 @@ async fn large_answers_arrive_whole_in_both_versions() {
             range_end: "bih".into(),
             ..pb::RangeRequest::default()
         };
-        let answer = kv.range(range).await.expect("read").into_inner();
-        assert_eq!(answer.kvs.len(), 8);
-        assert!(answer.kvs.iter().all(|kv| kv.value == value));
+        let response = kv.range(range).await.expect("read").into_inner();
+        assert_eq!(response.kvs.len(), 8);
+        assert!(response.kvs.iter().all(|kv| kv.value == value));
     }
 }
 
 #[tokio::test]
-async fn clients_that_never_finish_their_handshake_disturb_nobody() {
-    let authority = Authority::new();
-    let mut member = secure(&authority, &[]);
+async fn stalled_handshakes_do_not_block_other_clients() {
+    let ca = Authority::new();
+    let mut member = tls_member(&ca, &[]);
     member.start();
-    let mut silent = Vec::new();
+    let mut stalled = Vec::new();
     for number in 0..200 {
         let mut stream = TcpStream::connect(member.client_address()).await.unwrap();
         if number % 2 == 0 {
             // The begin of a record that never comes.
             stream.write_all(&[22, 3, 1, 2, 0, 1]).await.unwrap();
         }
-        silent.push(stream);
+        stalled.push(stream);
     }
-    put(&member, &client(&authority, None), "k")
+    put(&member, &client_tls(&ca, None), "k")
         .await
         .expect("it is served");
     // They are given up in the end.
     let mut byte = [0];
-    for stream in &mut silent {
+    for stream in &mut stalled {
         let read = stream.read(&mut byte).await;
         assert!(matches!(read, Ok(0) | Err(_)), "{read:?}");
     }
 }
 
 #[tokio::test]
-async fn a_generated_certificate_serves_whoever_believes_it() {
+async fn auto_tls_certificate_works_and_survives_a_restart() {
     let mut member = Member::cluster(1).remove(0);
     let url = format!("https://{}", member.client_address());
     member = member.with(&["--listen-client-urls", &url, "--auto-tls"]);
     member = member.with(&["--advertise-client-urls", &url]);
     member.start();
-    let made = member.data_dir().join("fixtures/client/cert.pem");
-    let before = std::fs::read(&made).expect("it was made");
+    let cert_path = member.data_dir().join("fixtures/client/cert.pem");
+    let before = std::fs::read(&cert_path).expect("it was made");
     let info = TlsInfo {
-        trusted_ca_file: made.to_str().expect("it is text").to_owned(),
+        trusted_ca_file: cert_path.to_str().expect("it is text").to_owned(),
         ..TlsInfo::default()
     };
     put(&member, &info, "k").await.expect("it is believed");
     member.kill();
     member.start();
-    assert_eq!(before, std::fs::read(&made).expect("it is still there"));
+    assert_eq!(
+        before,
+        std::fs::read(&cert_path).expect("it is still there")
+    );
     put(&member, &info, "k").await.expect("it is the same");
 }
 
 #[tokio::test]
-async fn what_cannot_be_served_is_refused_at_the_start() {
-    let refused = |flags: &[&str]| {
+async fn invalid_client_tls_configuration_fails_startup() {
+    let failed_start_log = |flags: &[&str]| {
         let member = Member::cluster(1).remove(0);
         let url = format!("https://{}", member.client_address());
         let mut member = member.with(&["--listen-client-urls", &url]).with(flags);
@@ -343,19 +346,19 @@ async fn what_cannot_be_served_is_refused_at_the_start() {
         assert!(!status.success());
         log
     };
-    let log = refused(&[]);
+    let log = failed_start_log(&[]);
     assert!(log.contains("TLS key/cert (--cert-file, --key-file) must be provided for client url https://127.0.0.1:"), "{log}");
-    let log = refused(&["--cert-file=/none.pem"]);
+    let log = failed_start_log(&["--cert-file=/none.pem"]);
     assert!(
         log.contains("KeyFile and CertFile must both be present[key: , cert: /none.pem]"),
         "{log}"
     );
-    let log = refused(&["--cert-file=/none.pem", "--key-file=/none.key"]);
+    let log = failed_start_log(&["--cert-file=/none.pem", "--key-file=/none.key"]);
     assert!(
         log.contains("open /none.pem: no such file or directory"),
         "{log}"
     );
-    let log = refused(&["--cert-file=/c", "--key-file=/k", "--cipher-suites=NONE"]);
+    let log = failed_start_log(&["--cert-file=/c", "--key-file=/k", "--cipher-suites=NONE"]);
     assert!(log.contains("unexpected TLS cipher suite"), "{log}");
 }
 
@@ -393,29 +396,33 @@ async fn set_up_users(channel: Channel) -> Result<(), Status> {
 }
 
 #[tokio::test]
-async fn the_common_name_of_a_certificate_is_a_user() {
-    let authority = Authority::new();
-    let mut member = mutual(&authority, &[]);
+async fn certificate_common_name_authenticates_a_user() {
+    let ca = Authority::new();
+    let mut member = mutual_tls_member(&ca, &[]);
     member.start();
     for name in ["root", "alice", "nobody"] {
-        authority.issue(name, name, &[]);
+        ca.issue(name, name, &[]);
     }
-    authority.issue("nameless", "", &["localhost"]);
-    let of = |name| client(&authority, Some(name));
-    let root = channel(&member, &of("root")).await.expect("let in");
+    ca.issue("nameless", "", &["localhost"]);
+    let tls_for = |name| client_tls(&ca, Some(name));
+    let root = channel(&member, &tls_for("root")).await.expect("let in");
     set_up_users(root).await.expect("auth is not enabled yet");
 
-    put(&member, &of("root"), "x").await.expect("root may all");
-    put(&member, &of("alice"), "k").await.expect("alice may");
-    let refused = put(&member, &of("alice"), "x").await.unwrap_err();
-    assert_eq!(refused.code(), Code::PermissionDenied, "{refused:?}");
-    let refused = put(&member, &of("nobody"), "k").await.unwrap_err();
-    assert!(!refused.message().is_empty());
-    let refused = put(&member, &of("nameless"), "k").await.unwrap_err();
-    assert_eq!(refused.message(), "etcdserver: user name is empty");
+    put(&member, &tls_for("root"), "x")
+        .await
+        .expect("root may all");
+    put(&member, &tls_for("alice"), "k")
+        .await
+        .expect("alice may");
+    let rejected = put(&member, &tls_for("alice"), "x").await.unwrap_err();
+    assert_eq!(rejected.code(), Code::PermissionDenied, "{rejected:?}");
+    let rejected = put(&member, &tls_for("nobody"), "k").await.unwrap_err();
+    assert!(!rejected.message().is_empty());
+    let rejected = put(&member, &tls_for("nameless"), "k").await.unwrap_err();
+    assert_eq!(rejected.message(), "etcdserver: user name is empty");
 
     // A token is worth more than the certificate; what came through a gateway has no certificate.
-    let alice = channel(&member, &of("alice")).await.expect("let in");
+    let alice = channel(&member, &tls_for("alice")).await.expect("let in");
     let login = pb::AuthenticateRequest {
         name: "root".into(),
         password: "p".into(),
@@ -430,12 +437,12 @@ async fn the_common_name_of_a_certificate_is_a_user() {
     let mut request = Request::new(put_request("k", Vec::new()));
     let accept = "application/json".parse().expect("it is ASCII");
     request.metadata_mut().insert("grpcgateway-accept", accept);
-    let refused = kv.put(request).await.unwrap_err();
-    assert_eq!(refused.message(), "etcdserver: user name is empty");
+    let rejected = kv.put(request).await.unwrap_err();
+    assert_eq!(rejected.message(), "etcdserver: user name is empty");
 
-    let mut stream = connect(&member, &of("alice")).await.expect("let in");
-    let answer = ask(&mut stream, "POST /v3/kv/put", r#"{"key":"aw=="}"#).await;
-    assert!(answer.starts_with("HTTP/1.1 400"), "{answer}");
-    let words = "CommonName of client sending a request against gateway will be ignored and not used as expected";
-    assert!(answer.contains(words), "{answer}");
+    let mut stream = connect(&member, &tls_for("alice")).await.expect("let in");
+    let response = http_request(&mut stream, "POST /v3/kv/put", r#"{"key":"aw=="}"#).await;
+    assert!(response.starts_with("HTTP/1.1 400"), "{response}");
+    let expected_message = "CommonName of client sending a request against gateway will be ignored and not used as expected";
+    assert!(response.contains(expected_message), "{response}");
 }

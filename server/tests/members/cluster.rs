@@ -62,28 +62,28 @@ pub(crate) async fn leader(members: &[Member]) -> usize {
 }
 
 /// How long a refusal that passes by itself may last.
-const PATIENCE: Duration = Duration::from_secs(60);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Tries something until it is no longer refused for a reason that passes by itself.
 pub(crate) async fn until_taken<T>(
-    passing: &str,
+    transient_error: &str,
     attempt: impl AsyncFn() -> Result<T, Status>,
 ) -> T {
     // A learner that was just promoted may not have heard of it.
-    let known = [passing, "etcdserver: rpc not supported for learner"];
+    let retryable = [transient_error, "etcdserver: rpc not supported for learner"];
     let mut attempts = tokio::time::interval(Duration::from_millis(50));
-    let taken = tokio::time::timeout(PATIENCE, async {
+    let accepted = tokio::time::timeout(RETRY_TIMEOUT, async {
         loop {
             attempts.tick().await;
             match attempt().await {
-                Ok(taken) => return taken,
-                Err(refusal) => assert!(known.contains(&refusal.message()), "{refusal:?}"),
+                Ok(accepted) => return accepted,
+                Err(error) => assert!(retryable.contains(&error.message()), "{error:?}"),
             }
         }
     });
-    taken
+    accepted
         .await
-        .unwrap_or_else(|_| panic!("still refused: {passing}"))
+        .unwrap_or_else(|_| panic!("still refused: {transient_error}"))
 }
 
 /// Adds a member that will start then; gives its id. Links that are younger than five seconds do not count, so that the

@@ -13,7 +13,7 @@ use tonic::{Code, Response, Status};
 use crate::support::Member;
 
 /// Nothing here takes this long unless it is stuck.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 async fn locks(member: &Member) -> LockClient<Channel> {
     LockClient::new(member.channel().await)
@@ -41,47 +41,47 @@ fn unlock(key: &'static str) -> v3lockpb::UnlockRequest {
 }
 
 /// Asks for the lock in the background, and returns when the call has its place in the queue.
-async fn wait_in_queue(
+async fn spawn_lock_waiter(
     member: &Member,
     lease: i64,
 ) -> JoinHandle<Result<Response<v3lockpb::LockResponse>, Status>> {
     let mut client = locks(member).await;
     let waiting = tokio::spawn(async move { client.lock(lock(lease)).await });
-    until_exists(member, &format!("L/{lease:x}"), true).await;
+    wait_for_key(member, &format!("L/{lease:x}"), true).await;
     waiting
 }
 
 /// Waits until a key exists, or does not.
-async fn until_exists(member: &Member, key: &str, wanted: bool) {
+async fn wait_for_key(member: &Member, key: &str, expected: bool) {
     let mut kv = member.kv().await;
-    let mut looks = tokio::time::interval(Duration::from_millis(5));
-    let waited = tokio::time::timeout(PATIENCE, async {
+    let mut polls = tokio::time::interval(Duration::from_millis(5));
+    let waited = tokio::time::timeout(TIMEOUT, async {
         loop {
             let range = pb::RangeRequest {
                 key: Bytes::from(key.to_owned()),
                 ..Default::default()
             };
             let found = kv.range(range).await.expect("it is legal").into_inner();
-            if (found.count == 1) == wanted {
+            if (found.count == 1) == expected {
                 return;
             }
-            looks.tick().await;
+            polls.tick().await;
         }
     });
     waited
         .await
-        .unwrap_or_else(|_| panic!("{key} exists: not {wanted}"));
+        .unwrap_or_else(|_| panic!("{key} exists: not {expected}"));
 }
 
 /// The text of a refusal; its code is always the same.
-fn text<T: std::fmt::Debug>(refused: Result<T, Status>) -> String {
-    let refused = refused.expect_err("it is refused");
-    assert_eq!(refused.code(), Code::Unknown, "{refused:?}");
-    refused.message().to_owned()
+fn error_message<T: std::fmt::Debug>(rejected: Result<T, Status>) -> String {
+    let rejected = rejected.expect_err("it is refused");
+    assert_eq!(rejected.code(), Code::Unknown, "{rejected:?}");
+    rejected.message().to_owned()
 }
 
 #[tokio::test]
-async fn a_lock_goes_to_who_has_waited_longest() {
+async fn lock_is_granted_in_fifo_order() {
     let member = Member::alone();
     for lease in [10, 11, 12] {
         grant(&member, lease).await;
@@ -96,8 +96,8 @@ async fn a_lock_goes_to_who_has_waited_longest() {
         (held.key, Some(2))
     );
 
-    let second = wait_in_queue(&member, 11).await;
-    let third = wait_in_queue(&member, 12).await;
+    let second = spawn_lock_waiter(&member, 11).await;
+    let third = spawn_lock_waiter(&member, 12).await;
     let unlocked = locks(&member).await.unlock(unlock("L/a")).await;
     unlocked.expect("it is legal");
     let held = second.await.unwrap().expect("it is its turn").into_inner();
@@ -113,20 +113,20 @@ async fn a_lock_goes_to_who_has_waited_longest() {
 }
 
 #[tokio::test]
-async fn a_lock_call_that_is_given_up_leaves_the_queue() {
+async fn canceled_lock_call_leaves_the_queue() {
     let member = Member::alone();
     for lease in [10, 11, 12] {
         grant(&member, lease).await;
     }
     let held = locks(&member).await.lock(lock(10)).await;
     held.expect("nobody else wants it");
-    let impatient = wait_in_queue(&member, 11).await;
-    let patient = wait_in_queue(&member, 12).await;
-    impatient.abort();
-    until_exists(&member, "L/b", false).await;
+    let canceled = spawn_lock_waiter(&member, 11).await;
+    let waiter = spawn_lock_waiter(&member, 12).await;
+    canceled.abort();
+    wait_for_key(&member, "L/b", false).await;
     let unlocked = locks(&member).await.unlock(unlock("L/a")).await;
     unlocked.expect("it is legal");
-    patient.await.unwrap().expect("nobody is before it");
+    waiter.await.unwrap().expect("nobody is before it");
 }
 
 /// How long the member's log is.
@@ -137,9 +137,9 @@ async fn raft_index(member: &Member) -> u64 {
 }
 
 /// Waits until something holds of the one key's version, or of the member's log.
-async fn until(member: &Member, key: &'static str, holds: impl Fn(i64, u64) -> bool) {
-    let mut looks = tokio::time::interval(Duration::from_millis(5));
-    let waited = tokio::time::timeout(PATIENCE, async {
+async fn wait_until(member: &Member, key: &'static str, condition: impl Fn(i64, u64) -> bool) {
+    let mut polls = tokio::time::interval(Duration::from_millis(5));
+    let waited = tokio::time::timeout(TIMEOUT, async {
         loop {
             let range = pb::RangeRequest {
                 key: key.into(),
@@ -147,32 +147,32 @@ async fn until(member: &Member, key: &'static str, holds: impl Fn(i64, u64) -> b
             };
             let found = member.kv().await.range(range).await.expect("it is legal");
             let version = found.into_inner().kvs.first().map_or(0, |kv| kv.version);
-            if holds(version, raft_index(member).await) {
+            if condition(version, raft_index(member).await) {
                 return;
             }
-            looks.tick().await;
+            polls.tick().await;
         }
     });
     waited.await.expect("it comes");
 }
 
 #[tokio::test]
-async fn a_lock_call_that_is_repeated_keeps_its_place_when_the_first_one_is_given_up() {
+async fn retried_lock_call_keeps_its_position_when_the_first_is_canceled() {
     let member = Member::alone();
     for lease in [10, 11, 12] {
         grant(&member, lease).await;
     }
     let held = locks(&member).await.lock(lock(10)).await;
     held.expect("nobody else wants it");
-    let first = wait_in_queue(&member, 11).await;
+    let first = spawn_lock_waiter(&member, 11).await;
     let mut client = locks(&member).await;
     let again = tokio::spawn(async move { client.lock(lock(11)).await });
-    until(&member, "L/b", |version, _| version == 2).await;
-    let other = wait_in_queue(&member, 12).await;
+    wait_until(&member, "L/b", |version, _| version == 2).await;
+    let other = spawn_lock_waiter(&member, 12).await;
     let index = raft_index(&member).await;
     first.abort();
     // The call that was given up says so through the log.
-    until(&member, "L/b", |_, now| now > index).await;
+    wait_until(&member, "L/b", |_, now| now > index).await;
     let unlocked = locks(&member).await.unlock(unlock("L/a")).await;
     unlocked.expect("it is legal");
     let held = again.await.unwrap().expect("it is its turn").into_inner();
@@ -181,25 +181,31 @@ async fn a_lock_call_that_is_repeated_keeps_its_place_when_the_first_one_is_give
 }
 
 #[tokio::test]
-async fn locks_refuse_in_etcds_words() {
+async fn lock_errors_match_etcd() {
     let member = Member::alone();
     let not_found = locks(&member).await.lock(lock(99)).await;
-    assert_eq!(text(not_found), "etcdserver: requested lease not found");
+    assert_eq!(
+        error_message(not_found),
+        "etcdserver: requested lease not found"
+    );
     let nameless = locks(&member).await.unlock(unlock("")).await;
-    assert_eq!(text(nameless), "etcdserver: key is not provided");
+    assert_eq!(error_message(nameless), "etcdserver: key is not provided");
 
     for lease in [10, 11] {
         grant(&member, lease).await;
     }
     let held = locks(&member).await.lock(lock(10)).await;
     held.expect("nobody else wants it");
-    let waiting = wait_in_queue(&member, 11).await;
+    let waiting = spawn_lock_waiter(&member, 11).await;
     let revoke = pb::LeaseRevokeRequest { id: 11 };
     let revoked = member.lease().await.lease_revoke(revoke).await;
     revoked.expect("it is legal");
     let unlocked = locks(&member).await.unlock(unlock("L/a")).await;
     unlocked.expect("it is legal");
-    assert_eq!(text(waiting.await.unwrap()), "mutex: session is expired");
+    assert_eq!(
+        error_message(waiting.await.unwrap()),
+        "mutex: session is expired"
+    );
 
     // Without a lease the caller gets one.
     let held = locks(&member).await.lock(lock(0)).await;
@@ -225,13 +231,16 @@ fn election() -> epb::LeaderRequest {
 }
 
 #[tokio::test]
-async fn an_election_has_one_leader_whom_everybody_can_observe() {
+async fn election_has_one_observable_leader() {
     let member = Member::alone();
     for lease in [10, 11] {
         grant(&member, lease).await;
     }
     let mut client = elections(&member).await;
-    assert_eq!(text(client.leader(election()).await), "election: no leader");
+    assert_eq!(
+        error_message(client.leader(election()).await),
+        "election: no leader"
+    );
     let observed = elections(&member).await.observe(election()).await;
     let mut observed = observed.expect("it is legal").into_inner();
 
@@ -239,25 +248,25 @@ async fn an_election_has_one_leader_whom_everybody_can_observe() {
     let leader = won.expect("nobody else is there").into_inner().leader;
     let leader = leader.expect("the place that leads");
     assert_eq!((&*leader.key, leader.lease), (&b"E/a"[..], 10));
-    let said = async |observed: &mut tonic::Streaming<epb::LeaderResponse>| {
-        let next = tokio::time::timeout(PATIENCE, observed.message());
+    let next_value = async |observed: &mut tonic::Streaming<epb::LeaderResponse>| {
+        let next = tokio::time::timeout(TIMEOUT, observed.message());
         let response = next.await.expect("within patience").expect("it goes on");
         response
             .and_then(|response| response.kv)
             .expect("a leader")
             .value
     };
-    assert_eq!(said(&mut observed).await, "one");
+    assert_eq!(next_value(&mut observed).await, "one");
 
     let mut other = elections(&member).await;
     let candidate = tokio::spawn(async move { other.campaign(campaign(11, "two")).await });
-    until_exists(&member, "E/b", true).await;
+    wait_for_key(&member, "E/b", true).await;
     let proclaim = epb::ProclaimRequest {
         leader: Some(leader.clone()),
         value: "one, still".into(),
     };
     client.proclaim(proclaim).await.expect("it leads");
-    assert_eq!(said(&mut observed).await, "one, still");
+    assert_eq!(next_value(&mut observed).await, "one, still");
     // Who campaigns again with what it has says something else.
     let again = client.campaign(campaign(10, "one, again")).await;
     assert_eq!(
@@ -268,7 +277,7 @@ async fn an_election_has_one_leader_whom_everybody_can_observe() {
             .map(|leader| leader.rev),
         Some(leader.rev)
     );
-    assert_eq!(said(&mut observed).await, "one, again");
+    assert_eq!(next_value(&mut observed).await, "one, again");
 
     let resign = epb::ResignRequest {
         leader: Some(leader.clone()),
@@ -276,7 +285,7 @@ async fn an_election_has_one_leader_whom_everybody_can_observe() {
     client.resign(resign).await.expect("it is legal");
     let won = candidate.await.unwrap().expect("it is its turn");
     assert_eq!(won.into_inner().leader.map(|leader| leader.lease), Some(11));
-    assert_eq!(said(&mut observed).await, "two");
+    assert_eq!(next_value(&mut observed).await, "two");
     let now = client.leader(election()).await.expect("there is one");
     assert_eq!(now.into_inner().kv.map(|kv| kv.value), Some("two".into()));
 
@@ -285,12 +294,12 @@ async fn an_election_has_one_leader_whom_everybody_can_observe() {
         value: "too late".into(),
     };
     assert_eq!(
-        text(client.proclaim(proclaim).await),
+        error_message(client.proclaim(proclaim).await),
         "election: not leader"
     );
-    let nobody = epb::ProclaimRequest::default();
+    let no_leader = epb::ProclaimRequest::default();
     assert_eq!(
-        text(client.proclaim(nobody).await),
+        error_message(client.proclaim(no_leader).await),
         "\"leader\" field must be provided"
     );
 }

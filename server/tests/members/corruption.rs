@@ -25,11 +25,11 @@ async fn put(member: &Member, key: &str) -> Result<(), tonic::Status> {
 }
 
 /// Gives the newest key of a stopped member another value, in an image that is sound in itself.
-fn alter(member: &Member) {
+fn corrupt_newest_value(member: &Member) {
     let mut disk = MmapDisk::open(member.data_dir()).expect("nobody uses it");
-    let image = disk.open(DATABASE).expect("it ended with a checkpoint");
-    let image = image.read().expect("readable");
-    let loaded = checkpoint::load(Bytes::copy_from_slice(&image)).expect("sound");
+    let db_file = disk.open(DATABASE).expect("it ended with a checkpoint");
+    let db_file = db_file.read().expect("readable");
+    let loaded = checkpoint::load(Bytes::copy_from_slice(&db_file)).expect("sound");
     let mut rows: Vec<Row> = loaded.rows.map(|row| row.expect("sound")).collect();
     let newest = rows.last_mut().expect("there are keys");
     let mut record = KeyValue::decode(newest.key_value.clone()).expect("sound");
@@ -46,8 +46,8 @@ fn alter(member: &Member) {
 
 async fn corrupt_alarms(member: &Member) -> Vec<u64> {
     let mut maintenance = member.maintenance().await;
-    let answer = maintenance.alarm(pb::AlarmRequest::default()).await;
-    let alarms = answer.expect("alarms are listed").into_inner().alarms;
+    let response = maintenance.alarm(pb::AlarmRequest::default()).await;
+    let alarms = response.expect("alarms are listed").into_inner().alarms;
     let corrupt = alarms
         .iter()
         .filter(|it| it.alarm() == pb::AlarmType::Corrupt);
@@ -62,32 +62,34 @@ async fn id_of(member: &Member) -> u64 {
 }
 
 #[tokio::test]
-async fn the_member_with_another_value_is_alarmed_and_writes_are_refused() {
+async fn diverged_member_raises_the_corrupt_alarm_and_writes_are_rejected() {
     let members = Member::cluster(3).into_iter();
-    let compared = |member: Member| member.with(&["--corrupt-check-time", "500ms"]);
-    let mut members: Vec<_> = members.map(compared).collect();
+    let with_periodic_check = |member: Member| member.with(&["--corrupt-check-time", "500ms"]);
+    let mut members: Vec<_> = members.map(with_periodic_check).collect();
     start(&mut members);
     put(&members[0], "key").await.expect("three members");
-    let leading = leader(&members).await;
-    let damaged = (leading + 1) % 3;
+    let leader_index = leader(&members).await;
+    let damaged = (leader_index + 1) % 3;
     let id = id_of(&members[damaged]).await;
     assert!(members[damaged].terminate().success());
-    alter(&members[damaged]);
+    corrupt_newest_value(&members[damaged]);
     members[damaged].start();
-    members[leading].wait_for_log("same compact revision then hashes must match");
+    members[leader_index].wait_for_log("same compact revision then hashes must match");
     // The alarm is proposed before the line is written, so it is in the log before whatever is asked now.
-    let alarms = corrupt_alarms(&members[leading]).await;
+    let alarms = corrupt_alarms(&members[leader_index]).await;
     assert_eq!(alarms, [id]);
-    let refused = put(&members[leading], "key").await.expect_err("an alarm");
+    let rejected = put(&members[leader_index], "key")
+        .await
+        .expect_err("an alarm");
     assert_eq!(
-        (refused.code(), refused.message()),
+        (rejected.code(), rejected.message()),
         (Code::DataLoss, CORRUPT)
     );
     let range = pb::RangeRequest {
         key: Bytes::from_static(b"key"),
         ..Default::default()
     };
-    let read = members[leading].kv().await.range(range).await;
+    let read = members[leader_index].kv().await.range(range).await;
     let read = read
         .expect("reads pass the alarm by, as in etcd")
         .into_inner();
@@ -95,7 +97,7 @@ async fn the_member_with_another_value_is_alarmed_and_writes_are_refused() {
 }
 
 #[tokio::test]
-async fn a_member_that_finds_itself_different_at_its_start_does_not_start() {
+async fn diverged_member_fails_the_initial_corruption_check() {
     let members = Member::cluster(3).into_iter();
     let gate = ["--feature-gates", "InitialCorruptCheck=true"];
     let mut members: Vec<_> = members.map(|member| member.with(&gate)).collect();
@@ -106,7 +108,7 @@ async fn a_member_that_finds_itself_different_at_its_start_does_not_start() {
     members[2].start();
     members[2].wait_for_log("initial corruption checking passed; no corruption");
     assert!(members[2].terminate().success());
-    alter(&members[2]);
+    corrupt_newest_value(&members[2]);
     members[2].launch();
     let (status, log) = members[2].wait_exit();
     assert_eq!(status.code(), Some(1), "{log}");

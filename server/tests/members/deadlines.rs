@@ -16,7 +16,7 @@ use tokio::net::TcpStream;
 use crate::support::{Member, Proxy};
 
 /// Only reached if a call is never ended.
-const GIVE_UP: Duration = Duration::from_secs(60);
+const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
@@ -60,14 +60,14 @@ async fn call(address: &str, path: &str, timeout: &str, message: &impl Message) 
         let code = headers["grpc-status"].to_str().unwrap().parse().unwrap();
         (head.status.as_u16(), code)
     };
-    let finished = tokio::time::timeout(GIVE_UP, finished).await;
+    let finished = tokio::time::timeout(TEST_TIMEOUT, finished).await;
     finished.expect("the server ends the call")
 }
 
 /// The whole HTTP response of a JSON call.
 fn post(member: &Member, path: &str, timeout: &str, json: &str) -> String {
     let mut stream = std::net::TcpStream::connect(member.client_address()).unwrap();
-    stream.set_read_timeout(Some(GIVE_UP)).unwrap();
+    stream.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
     let request = format!(
         "POST /v3/{path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\
          grpc-timeout: {timeout}\r\ncontent-length: {}\r\n\r\n{json}",
@@ -133,13 +133,13 @@ async fn waiting_calls_and_streams_end_at_their_deadline() {
 }
 
 #[tokio::test]
-async fn a_stream_that_its_client_does_not_read_ends_at_its_deadline() {
+async fn unread_stream_is_canceled_at_its_deadline() {
     let member = Member::alone();
     let response = start_call(&member.client_address(), WATCH, "50m", &watch(), 0).await;
-    let ended = async { response.await?.into_body().data().await.transpose() };
-    let ended = tokio::time::timeout(GIVE_UP, ended).await;
+    let outcome = async { response.await?.into_body().data().await.transpose() };
+    let outcome = tokio::time::timeout(TEST_TIMEOUT, outcome).await;
     // On a slow machine the deadline passes before there is anything to send.
-    match ended.expect("the server ends the call") {
+    match outcome.expect("the server ends the call") {
         Err(reset) => assert_eq!(reset.reason(), Some(h2::Reason::CANCEL)),
         Ok(data) => assert_eq!(data, None),
     }

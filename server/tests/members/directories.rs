@@ -17,7 +17,7 @@ fn path_in(root: &Path, relative: &str) -> String {
 }
 
 /// The log of a start that must fail.
-fn refusal(member: &mut Member) -> String {
+fn failed_start_log(member: &mut Member) -> String {
     member.launch();
     let (status, log) = member.wait_exit();
     assert_eq!(status.code(), Some(1), "{log}");
@@ -48,7 +48,7 @@ fn has_segment(directory: &Path) -> bool {
 }
 
 #[tokio::test]
-async fn every_usual_spelling_of_the_directories_works() {
+async fn common_forms_of_directory_paths_work() {
     for (data, wal, resolved) in [
         ("data/", "wal//", "wal"),
         ("new/parents/data/.", "more/new/wal/.", "more/new/wal"),
@@ -82,7 +82,7 @@ async fn relative_directories_start_at_the_working_directory() {
 }
 
 #[tokio::test]
-async fn other_files_stay_and_the_parent_needs_no_permission_but_search() {
+async fn unrelated_files_are_preserved_and_the_parent_needs_only_search_permission() {
     let root = tempfile::tempdir().unwrap();
     let root = root.path();
     let foreign = [
@@ -109,7 +109,7 @@ async fn other_files_stay_and_the_parent_needs_no_permission_but_search() {
 }
 
 #[test]
-fn a_dangling_link_or_a_file_is_refused_by_name_and_left_alone() {
+fn dangling_symlink_or_regular_file_is_rejected_and_not_modified() {
     let root = tempfile::tempdir().unwrap();
     let root = root.path();
     symlink("unmounted", root.join("link")).unwrap();
@@ -121,7 +121,7 @@ fn a_dangling_link_or_a_file_is_refused_by_name_and_left_alone() {
             ("file", "not a directory"),
         ] {
             let path = path_in(root, path);
-            let log = refusal(&mut new_member(&[flag, &path]));
+            let log = failed_start_log(&mut new_member(&[flag, &path]));
             assert!(log.to_lowercase().contains(reason), "{log}");
         }
     }
@@ -135,7 +135,7 @@ fn two_members_cannot_share_a_wal_directory() {
     let flags = ["--wal-dir", wal.path().to_str().unwrap()];
     let mut first = new_member(&flags);
     first.start();
-    let log = refusal(&mut new_member(&flags));
+    let log = failed_start_log(&mut new_member(&flags));
     assert!(log.contains("each member needs its own"), "{log}");
 }
 
@@ -145,7 +145,7 @@ fn an_empty_wal_directory_does_not_hide_the_members_wal() {
     // Without a checkpoint, nothing but the WAL shows that this member has run.
     member.kill();
     let wal = tempfile::tempdir().unwrap();
-    let log = refusal(&mut member.with(&["--wal-dir", wal.path().to_str().unwrap()]));
+    let log = failed_start_log(&mut member.with(&["--wal-dir", wal.path().to_str().unwrap()]));
     assert!(
         log.contains("move the *.wal files to the --wal-dir"),
         "{log}"
@@ -154,7 +154,7 @@ fn an_empty_wal_directory_does_not_hide_the_members_wal() {
 }
 
 #[test]
-fn a_start_removes_the_files_of_an_interrupted_checkpoint() {
+fn startup_removes_the_files_of_an_interrupted_checkpoint() {
     let mut member = Member::alone();
     member.kill();
     let leftovers = ["snap/db.tmp", "snap/tmp.1", "wal/1.tmp"];

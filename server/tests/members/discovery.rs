@@ -3,11 +3,11 @@
 use quorate_proto::etcdserverpb as pb;
 
 use crate::authority::Authority;
-use crate::changes::{member_ids, put};
 use crate::cluster::{has, start};
+use crate::membership_changes::{member_ids, put};
 use crate::support::{Member, free_port};
 
-async fn plan(service: &Member, token: &str, size: &str) {
+async fn set_cluster_size(service: &Member, token: &str, size: &str) {
     write(
         service,
         format!("/_etcd/registry/{token}/_config/size"),
@@ -25,7 +25,7 @@ async fn write(service: &Member, key: String, value: &str) {
     service.kv().await.put(request).await.expect("it serves");
 }
 
-fn refusal(mut member: Member) -> String {
+fn failed_start_log(mut member: Member) -> String {
     member.launch();
     let (status, log) = member.wait_exit();
     assert_eq!(status.code(), Some(1), "{log}");
@@ -33,9 +33,9 @@ fn refusal(mut member: Member) -> String {
 }
 
 #[tokio::test]
-async fn members_found_a_cluster_through_a_token_until_it_is_full() {
+async fn members_bootstrap_through_a_token_until_the_cluster_is_full() {
     let service = Member::alone();
-    plan(&service, "t1", "3").await;
+    set_cluster_size(&service, "t1", "3").await;
     let mut members: Vec<_> = (0..3)
         .map(|number| Member::discovering(&service, number, "t1"))
         .collect();
@@ -51,7 +51,7 @@ async fn members_found_a_cluster_through_a_token_until_it_is_full() {
         assert!(has(member, "key", false).await);
         assert_eq!(member_ids(member).await, ids);
     }
-    let late = refusal(Member::discovering(&service, 3, "t1"));
+    let late = failed_start_log(Member::discovering(&service, 3, "t1"));
     assert!(late.contains("failed to join discovery cluster (discovery: cluster is full)"));
     assert!(late.contains("do not reuse discovery token"), "{late}");
 
@@ -63,40 +63,40 @@ async fn members_found_a_cluster_through_a_token_until_it_is_full() {
 }
 
 #[tokio::test]
-async fn a_token_that_nobody_has_planned_well_is_refused_in_etcds_words() {
+async fn misconfigured_token_is_rejected_with_etcd_errors() {
     let service = Member::alone();
-    let log = refusal(Member::discovering(&service, 0, "unknown"));
+    let log = failed_start_log(Member::discovering(&service, 0, "unknown"));
     assert!(log.contains("(discovery: size key not found)"), "{log}");
     for (token, size) in [("zero", "0"), ("word", "three")] {
-        plan(&service, token, size).await;
-        let log = refusal(Member::discovering(&service, 0, token));
+        set_cluster_size(&service, token, size).await;
+        let log = failed_start_log(Member::discovering(&service, 0, token));
         assert!(log.contains("(discovery: size key is bad)"), "{log}");
     }
-    plan(&service, "bad", "2").await;
+    set_cluster_size(&service, "bad", "2").await;
     write(
         &service,
         "/_etcd/registry/bad/members/1".into(),
         "m9=nonsense",
     )
     .await;
-    let log = refusal(Member::discovering(&service, 0, "bad"));
+    let log = failed_start_log(Member::discovering(&service, 0, "bad"));
     assert!(log.contains("(discovery: invalid peer URL)"), "{log}");
 
-    plan(&service, "twice", "2").await;
+    set_cluster_size(&service, "twice", "2").await;
     let twin = Member::discovering(&service, 0, "twice");
     let entry = format!("m8={}", twin.peer_url);
     write(&service, "/_etcd/registry/twice/members/1".into(), &entry).await;
-    let log = refusal(twin);
+    let log = failed_start_log(twin);
     assert!(log.contains("has duplicate url"), "{log}");
 }
 
 /// A service with certificates; whoever asks by TLS must show one. The second is where it does so.
-fn secure_service(authority: &Authority) -> (Member, String) {
-    authority.issue("service", "", &["localhost", "127.0.0.1"]);
+fn tls_service(ca: &Authority) -> (Member, String) {
+    ca.issue("service", "", &["localhost", "127.0.0.1"]);
     let member = Member::cluster(1).remove(0);
-    let secure = format!("127.0.0.1:{}", free_port());
-    let urls = format!("http://{},https://{secure}", member.client_address());
-    let files = ["service.pem", "service.key"].map(|name| authority.path(name));
+    let tls_address = format!("127.0.0.1:{}", free_port());
+    let urls = format!("http://{},https://{tls_address}", member.client_address());
+    let files = ["service.pem", "service.key"].map(|name| ca.path(name));
     let mut member = member.with(&[
         "--listen-client-urls",
         &urls,
@@ -108,41 +108,41 @@ fn secure_service(authority: &Authority) -> (Member, String) {
         &files[1],
         "--client-cert-auth",
         "--trusted-ca-file",
-        &authority.certificate(),
+        &ca.certificate(),
     ]);
     member.start();
-    (member, secure)
+    (member, tls_address)
 }
 
 #[tokio::test]
-async fn members_and_the_service_recognise_each_other_by_certificates() {
-    let authority = Authority::new();
-    let (service, secure) = secure_service(&authority);
-    authority.issue("member", "", &[]);
-    let ca = authority.certificate();
-    let [certificate, key] = ["member.pem", "member.key"].map(|name| authority.path(name));
-    let own = ["--discovery-cert", &certificate, "--discovery-key", &key];
-    let verified = ["--discovery-cacert", &ca];
+async fn discovery_works_over_mutual_tls() {
+    let ca = Authority::new();
+    let (service, tls_address) = tls_service(&ca);
+    ca.issue("member", "", &[]);
+    let ca_file = ca.certificate();
+    let [certificate, key] = ["member.pem", "member.key"].map(|name| ca.path(name));
+    let client_cert = ["--discovery-cert", &certificate, "--discovery-key", &key];
+    let verified = ["--discovery-cacert", &ca_file];
     let unverified = ["--discovery-insecure-skip-tls-verify"];
-    let https = format!("https://{secure}");
-    for (number, (endpoint, flags)) in [(&https, &verified[..]), (&secure, &unverified)]
+    let https = format!("https://{tls_address}");
+    for (number, (endpoint, flags)) in [(&https, &verified[..]), (&tls_address, &unverified)]
         .into_iter()
         .enumerate()
     {
         let token = format!("t{number}");
-        plan(&service, &token, "1").await;
+        set_cluster_size(&service, &token, "1").await;
         let mut member = Member::discovering(&service, number, &token)
             .with(&["--discovery-endpoints", endpoint])
-            .with(&own)
+            .with(&client_cert)
             .with(flags);
         member.start();
         put(&member, "key").await;
     }
 
     // Whom nobody vouches for is not asked, and who shows no certificate gets no answer.
-    plan(&service, "t", "1").await;
+    set_cluster_size(&service, "t", "1").await;
     for flags in [
-        &own[..],
+        &client_cert[..],
         &[
             "--discovery-insecure-transport=false",
             verified[0],
@@ -155,8 +155,8 @@ async fn members_and_the_service_recognise_each_other_by_certificates() {
         member.launch();
         member.wait_for_log("retry connecting to discovery service");
     }
-    let half = Member::discovering(&service, 9, "t").with(&own[..2]);
-    let log = refusal(half);
-    let words = "KeyFile and CertFile must both be present";
-    assert!(log.contains(words), "{log}");
+    let without_key = Member::discovering(&service, 9, "t").with(&client_cert[..2]);
+    let log = failed_start_log(without_key);
+    let expected_message = "KeyFile and CertFile must both be present";
+    assert!(log.contains(expected_message), "{log}");
 }

@@ -7,13 +7,17 @@ use tonic::{Code, Status};
 use crate::cluster::start;
 use crate::support::Member;
 
-async fn ask(member: &Member, action: DowngradeAction, version: &str) -> Result<String, Status> {
+async fn downgrade(
+    member: &Member,
+    action: DowngradeAction,
+    version: &str,
+) -> Result<String, Status> {
     let request = pb::DowngradeRequest {
         action: action.into(),
         version: version.to_owned(),
     };
-    let answer = member.maintenance().await.downgrade(request).await?;
-    Ok(answer.into_inner().version)
+    let response = member.maintenance().await.downgrade(request).await?;
+    Ok(response.into_inner().version)
 }
 
 async fn status(member: &Member) -> pb::StatusResponse {
@@ -23,7 +27,7 @@ async fn status(member: &Member) -> pb::StatusResponse {
 }
 
 /// Waits for the log's word of a cluster version, which comes after `seen` other ones.
-async fn is_at(member: &Member, version: &str) {
+async fn wait_for_storage_version(member: &Member, version: &str) {
     loop {
         if status(member).await.storage_version == version {
             return;
@@ -33,14 +37,14 @@ async fn is_at(member: &Member, version: &str) {
 }
 
 #[tokio::test]
-async fn a_cluster_goes_down_by_one_minor_version_and_comes_back_when_that_is_cancelled() {
+async fn downgrade_lowers_the_version_by_one_minor_and_cancel_restores_it() {
     let mut members = Member::cluster(3);
     start(&mut members);
     for member in &members {
-        is_at(member, "3.7.0").await;
+        wait_for_storage_version(member, "3.7.0").await;
     }
     use DowngradeAction::{Cancel, Enable, Validate};
-    for (version, code, words) in [
+    for (version, code, expected_message) in [
         (
             "",
             Code::InvalidArgument,
@@ -63,43 +67,52 @@ async fn a_cluster_goes_down_by_one_minor_version_and_comes_back_when_that_is_ca
         ),
     ] {
         for action in [Validate, Enable] {
-            let refused = ask(&members[1], action, version)
+            let rejected = downgrade(&members[1], action, version)
                 .await
                 .expect_err("no target");
             assert_eq!(
-                (refused.code(), refused.message()),
-                (code, words),
+                (rejected.code(), rejected.message()),
+                (code, expected_message),
                 "{version}"
             );
         }
     }
     // etcd says so as well, whether or not there was anything to cancel.
     assert_eq!(
-        ask(&members[0], Cancel, "").await.expect("it is admin's"),
+        downgrade(&members[0], Cancel, "")
+            .await
+            .expect("it is admin's"),
         "3.7"
     );
     assert_eq!(
-        ask(&members[0], Validate, "3.6").await.expect("one down"),
+        downgrade(&members[0], Validate, "3.6")
+            .await
+            .expect("one down"),
         "3.7"
     );
-    ask(&members[1], Enable, "3.6.0").await.expect("one down");
-    let refused = ask(&members[2], Validate, "3.5.0").await;
-    assert!(refused.is_err(), "whichever version the cluster has by now");
+    downgrade(&members[1], Enable, "3.6.0")
+        .await
+        .expect("one down");
+    let rejected = downgrade(&members[2], Validate, "3.5.0").await;
+    assert!(
+        rejected.is_err(),
+        "whichever version the cluster has by now"
+    );
     for member in &members {
         member.wait_for_log("The server is ready to downgrade");
         let status = status(member).await;
         assert_eq!(status.storage_version, "3.6.0");
-        let wanted = pb::DowngradeInfo {
+        let expected = pb::DowngradeInfo {
             enabled: true,
             target_version: "3.6.0".to_owned(),
         };
-        assert_eq!(status.downgrade_info, Some(wanted));
+        assert_eq!(status.downgrade_info, Some(expected));
     }
-    let refused = ask(&members[2], Enable, "3.5.0")
+    let rejected = downgrade(&members[2], Enable, "3.5.0")
         .await
         .expect_err("one is under way");
     assert_eq!(
-        refused.message(),
+        rejected.message(),
         "etcdserver: cluster has a downgrade job in progress"
     );
 
@@ -113,9 +126,9 @@ async fn a_cluster_goes_down_by_one_minor_version_and_comes_back_when_that_is_ca
             .expect("always")
             .enabled
     );
-    ask(&members[2], Cancel, "").await.expect("it ends");
+    downgrade(&members[2], Cancel, "").await.expect("it ends");
     for member in &members {
-        is_at(member, "3.7.0").await;
+        wait_for_storage_version(member, "3.7.0").await;
         assert_eq!(
             status(member).await.downgrade_info,
             Some(pb::DowngradeInfo::default())

@@ -14,31 +14,31 @@ use crate::support::{Member, Proxy};
 const READY: &str = "ready to proxy client requests";
 
 /// The member that answers on a new connection, by its id.
-async fn answers(gateway: &Proxy) -> u64 {
+async fn responding_member_id(gateway: &Proxy) -> u64 {
     let range = pb::RangeRequest {
         key: "k".into(),
         ..pb::RangeRequest::default()
     };
-    let answered = KvClient::new(gateway.channel().await).range(range).await;
-    let header = answered.expect("it is carried").into_inner().header;
+    let result = KvClient::new(gateway.channel().await).range(range).await;
+    let header = result.expect("it is carried").into_inner().header;
     header.expect("there is one").member_id
 }
 
 #[tokio::test]
-async fn connections_go_to_the_members_in_turn() {
+async fn connections_are_balanced_round_robin() {
     let (one, other) = (Member::alone(), Member::alone());
     let endpoints = format!("http://{},{}", one.client_address(), other.client_address());
     let gateway = Proxy::start("gateway", &["--endpoints", &endpoints], READY);
-    let mut seen = Vec::new();
+    let mut member_ids = Vec::new();
     for _ in 0..4 {
-        seen.push(answers(&gateway).await);
+        member_ids.push(responding_member_id(&gateway).await);
     }
-    assert_ne!(seen[0], seen[1]);
-    assert_eq!(seen[..2], seen[2..]);
+    assert_ne!(member_ids[0], member_ids[1]);
+    assert_eq!(member_ids[..2], member_ids[2..]);
 }
 
 #[tokio::test]
-async fn an_endpoint_that_refuses_is_left_alone_until_it_takes_connections_again() {
+async fn unreachable_endpoint_is_deactivated_until_it_recovers() {
     let mut member = Member::cluster(1).remove(0);
     let endpoints = format!("127.0.0.1:{},{}", free_port(), member.client_address());
     let flags = ["--endpoints", &endpoints, "--retry-delay", "100ms"];
@@ -47,22 +47,22 @@ async fn an_endpoint_that_refuses_is_left_alone_until_it_takes_connections_again
     let mut client = TcpStream::connect(gateway.address())
         .await
         .expect("it listens");
-    let said = client.read(&mut [0; 1]).await;
-    assert!(matches!(said, Ok(0) | Err(_)), "{said:?}");
+    let received = client.read(&mut [0; 1]).await;
+    assert!(matches!(received, Ok(0) | Err(_)), "{received:?}");
     gateway.wait_for_log("deactivated endpoint");
     gateway.wait_for_log("failed to activate endpoint");
     member.start();
     gateway.wait_for_log("\"msg\":\"activated\"");
-    let first = answers(&gateway).await;
+    let first = responding_member_id(&gateway).await;
     assert_eq!(
-        answers(&gateway).await,
+        responding_member_id(&gateway).await,
         first,
         "the other one is still away"
     );
 }
 
 #[tokio::test]
-async fn dns_lists_the_members() {
+async fn endpoints_are_discovered_through_dns_srv() {
     if !in_own_network("gateway::dns_lists_the_members") {
         return;
     }
@@ -80,13 +80,13 @@ async fn dns_lists_the_members() {
         .host("m1.cluster.test.", Ipv4Addr::LOCALHOST)
         .serve("127.0.0.1:53");
     let by_dns = ["--discovery-srv", "cluster.test"];
-    let trusting = [&by_dns[..], &["--insecure-discovery"]].concat();
-    let gateway = Proxy::start("gateway", &trusting, READY);
-    let known = answers(&gateway).await;
-    let proxy = Proxy::start("grpc-proxy", &trusting, "started gRPC proxy");
-    assert_eq!(answers(&proxy).await, known);
+    let insecure_flags = [&by_dns[..], &["--insecure-discovery"]].concat();
+    let gateway = Proxy::start("gateway", &insecure_flags, READY);
+    let member_id = responding_member_id(&gateway).await;
+    let proxy = Proxy::start("grpc-proxy", &insecure_flags, "started gRPC proxy");
+    assert_eq!(responding_member_id(&proxy).await, member_id);
     // What is not secure is not used: the default endpoint counts.
-    let careful = Proxy::start("gateway", &by_dns, READY);
-    careful.wait_for_log("is insecure");
-    careful.wait_for_log("127.0.0.1:2379");
+    let secure_gateway = Proxy::start("gateway", &by_dns, READY);
+    secure_gateway.wait_for_log("is insecure");
+    secure_gateway.wait_for_log("127.0.0.1:2379");
 }

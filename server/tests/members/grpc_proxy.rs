@@ -27,7 +27,7 @@ use crate::support::{Member, Proxy};
 
 const READY: &str = "started gRPC proxy";
 /// Longer than anything takes on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn proxy(member: &Member, flags: &[&str]) -> Proxy {
     let endpoint = member.client_address();
@@ -54,8 +54,8 @@ fn put(key: &str, value: &str) -> pb::PutRequest {
 
 /// The keys and values of a range.
 async fn read(channel: Channel, request: pb::RangeRequest) -> Vec<(String, String)> {
-    let answered = KvClient::new(channel).range(request).await;
-    let kvs = answered.expect("it is answered").into_inner().kvs;
+    let result = KvClient::new(channel).range(request).await;
+    let kvs = result.expect("it is answered").into_inner().kvs;
     let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).expect("it is text");
     kvs.iter()
         .map(|kv| (text(&kv.key), text(&kv.value)))
@@ -63,8 +63,8 @@ async fn read(channel: Channel, request: pb::RangeRequest) -> Vec<(String, Strin
 }
 
 async fn write(channel: Channel, key: &str, value: &str) -> i64 {
-    let answered = KvClient::new(channel).put(put(key, value)).await;
-    let header = answered.expect("it is written").into_inner().header;
+    let result = KvClient::new(channel).put(put(key, value)).await;
+    let header = result.expect("it is written").into_inner().header;
     header.expect("there is one").revision
 }
 
@@ -72,18 +72,22 @@ async fn write(channel: Channel, key: &str, value: &str) -> i64 {
 struct Watcher {
     /// Keeps the stream open.
     _requests: mpsc::Sender<pb::WatchRequest>,
-    answers: Streaming<pb::WatchResponse>,
+    responses: Streaming<pb::WatchResponse>,
 }
 
 impl Watcher {
     async fn new(channel: Channel, key: &str, start_revision: i64) -> Self {
-        let (watcher, created) = Self::ask(channel, key, start_revision).await;
+        let (watcher, created) = Self::request(channel, key, start_revision).await;
         assert!(created.created && !created.canceled, "{created:?}");
         watcher
     }
 
     /// One that may be refused, and what it is told first.
-    async fn ask(channel: Channel, key: &str, start_revision: i64) -> (Self, pb::WatchResponse) {
+    async fn request(
+        channel: Channel,
+        key: &str,
+        start_revision: i64,
+    ) -> (Self, pb::WatchResponse) {
         let (requests, body) = mpsc::channel(4);
         let create = pb::WatchCreateRequest {
             key: key.to_owned().into(),
@@ -99,16 +103,16 @@ impl Watcher {
             .await;
         let mut watcher = Self {
             _requests: requests,
-            answers: opened.expect("it is opened").into_inner(),
+            responses: opened.expect("it is opened").into_inner(),
         };
         let created = watcher.next().await;
         (watcher, created)
     }
 
     async fn next(&mut self) -> pb::WatchResponse {
-        let answer = tokio::time::timeout(PATIENCE, self.answers.message()).await;
-        let answer = answer.expect("something comes in time");
-        answer
+        let response = tokio::time::timeout(TIMEOUT, self.responses.message()).await;
+        let response = response.expect("something comes in time");
+        response
             .expect("the stream goes on")
             .expect("it does not end")
     }
@@ -124,26 +128,26 @@ impl Watcher {
 }
 
 /// A page as its code and its text.
-async fn page(address: &str, path: &str) -> (String, String) {
+async fn http_get(address: &str, path: &str) -> (String, String) {
     let mut stream = TcpStream::connect(address).await.expect("it listens");
     let request = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
     stream
         .write_all(request.as_bytes())
         .await
         .expect("it reads");
-    let mut answer = String::new();
+    let mut response = String::new();
     stream
-        .read_to_string(&mut answer)
+        .read_to_string(&mut response)
         .await
         .expect("it answers");
-    let (head, body) = answer.split_once("\r\n\r\n").expect("it is HTTP");
+    let (head, body) = response.split_once("\r\n\r\n").expect("it is HTTP");
     let code = head.split(' ').nth(1).expect("it has a code");
     (code.to_owned(), body.to_owned())
 }
 
 /// A number of a metrics page.
-async fn number(address: &str, path: &str, name: &str) -> String {
-    let (_, text) = page(address, path).await;
+async fn metric(address: &str, path: &str, name: &str) -> String {
+    let (_, text) = http_get(address, path).await;
     let mut lines = text.lines();
     let line = lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     line.unwrap_or_else(|| panic!("no {name} in\n{text}"))
@@ -151,37 +155,37 @@ async fn number(address: &str, path: &str, name: &str) -> String {
 }
 
 /// Waits until a number of the member is this one; it is told from time to time only.
-async fn wait_for_number(member: &Member, name: &str, wanted: &str) {
+async fn wait_for_metric(member: &Member, name: &str, expected: &str) {
     let mut attempts = tokio::time::interval(Duration::from_millis(20));
     let mut found = String::new();
-    let reached = tokio::time::timeout(PATIENCE, async {
-        while found != wanted {
+    let reached = tokio::time::timeout(TIMEOUT, async {
+        while found != expected {
             attempts.tick().await;
-            found = number(&member.client_address(), "/metrics", name).await;
+            found = metric(&member.client_address(), "/metrics", name).await;
         }
     });
     let reached = reached.await.is_ok();
-    assert!(reached, "{name} is {found}, not {wanted}");
+    assert!(reached, "{name} is {found}, not {expected}");
 }
 
 #[tokio::test]
-async fn a_namespace_is_all_that_clients_see() {
+async fn namespace_hides_keys_outside_its_prefix() {
     let member = Member::alone();
     let proxy = proxy(&member, &["--namespace", "p/"]);
-    let (inside, outside) = (proxy.channel().await, member.channel().await);
-    write(outside.clone(), "a", "other").await;
-    write(outside.clone(), "z", "other").await;
-    write(inside.clone(), "k", "v").await;
+    let (proxied, direct) = (proxy.channel().await, member.channel().await);
+    write(direct.clone(), "a", "other").await;
+    write(direct.clone(), "z", "other").await;
+    write(proxied.clone(), "k", "v").await;
     let text = |key: &str, value: &str| (key.to_owned(), value.to_owned());
     assert_eq!(
-        read(outside.clone(), range("p/k", "")).await,
+        read(direct.clone(), range("p/k", "")).await,
         [text("p/k", "v")]
     );
     assert_eq!(
-        read(inside.clone(), range("\0", "\0")).await,
+        read(proxied.clone(), range("\0", "\0")).await,
         [text("k", "v")]
     );
-    let mut kv = KvClient::new(inside.clone());
+    let mut kv = KvClient::new(proxied.clone());
     let compare = pb::Compare {
         key: "k".into(),
         target_union: Some(pb::compare::TargetUnion::Version(1)),
@@ -195,12 +199,12 @@ async fn a_namespace_is_all_that_clients_see() {
         success: vec![get],
         failure: Vec::new(),
     };
-    let answered = kv.txn(txn).await.expect("it is answered").into_inner();
-    assert!(answered.succeeded);
-    let shown = format!("{answered:?}");
+    let result = kv.txn(txn).await.expect("it is answered").into_inner();
+    assert!(result.succeeded);
+    let debug_text = format!("{result:?}");
     assert!(
-        shown.contains("b\"k\"") && !shown.contains("p/k"),
-        "{shown}"
+        debug_text.contains("b\"k\"") && !debug_text.contains("p/k"),
+        "{debug_text}"
     );
     let delete = pb::DeleteRangeRequest {
         key: "\0".into(),
@@ -211,7 +215,7 @@ async fn a_namespace_is_all_that_clients_see() {
     let deleted = deleted.into_inner().prev_kvs;
     assert_eq!((deleted.len(), &deleted[0].key[..]), (1, &b"k"[..]));
     assert_eq!(
-        read(outside, range("\0", "\0")).await.len(),
+        read(direct, range("\0", "\0")).await.len(),
         2,
         "those of others stay"
     );
@@ -220,51 +224,51 @@ async fn a_namespace_is_all_that_clients_see() {
         .await
         .expect_err("there is no such key");
     assert_eq!(empty.message(), "etcdserver: key is not provided");
-    let mut watcher = Watcher::new(inside.clone(), "k", 0).await;
-    let revision = write(inside, "k", "v").await;
+    let mut watcher = Watcher::new(proxied.clone(), "k", 0).await;
+    let revision = write(proxied, "k", "v").await;
     assert_eq!(watcher.event().await, ("k".to_owned(), revision));
 }
 
 #[tokio::test]
-async fn serializable_ranges_are_answered_from_the_cache_until_they_are_written() {
+async fn serializable_ranges_are_cached_until_a_write_invalidates_them() {
     let member = Member::alone();
     let proxy = proxy(&member, &[]);
-    let (inside, outside) = (proxy.channel().await, member.channel().await);
-    write(inside.clone(), "k", "1").await;
+    let (proxied, direct) = (proxy.channel().await, member.channel().await);
+    write(proxied.clone(), "k", "1").await;
     let stale = pb::RangeRequest {
         serializable: true,
         ..range("k", "")
     };
     let value = async |request: pb::RangeRequest| {
-        let found = read(inside.clone(), request).await;
+        let found = read(proxied.clone(), request).await;
         found[0].1.clone()
     };
     assert_eq!(value(stale.clone()).await, "1");
-    write(outside.clone(), "k", "2").await;
+    write(direct.clone(), "k", "2").await;
     assert_eq!(value(stale.clone()).await, "1", "nobody told the proxy");
-    let counted = async |name: &str| {
+    let cache_metric = async |name: &str| {
         let name = format!("etcd_grpc_proxy_cache_{name}_total");
-        number(&proxy.address(), "/proxy/metrics", &name).await
+        metric(&proxy.address(), "/proxy/metrics", &name).await
     };
-    assert_eq!(counted("hits").await, "1");
-    assert_eq!(counted("misses").await, "1");
-    assert_eq!(counted("keys").await, "1");
+    assert_eq!(cache_metric("hits").await, "1");
+    assert_eq!(cache_metric("misses").await, "1");
+    assert_eq!(cache_metric("keys").await, "1");
     assert_eq!(value(range("k", "")).await, "2", "what must be fresh is");
     assert_eq!(
         value(stale.clone()).await,
         "2",
         "and the proxy knows it now"
     );
-    write(inside.clone(), "k", "3").await;
-    assert_eq!(counted("keys").await, "0");
+    write(proxied.clone(), "k", "3").await;
+    assert_eq!(cache_metric("keys").await, "0");
     assert_eq!(value(stale.clone()).await, "3");
-    let streamed = KvClient::new(inside.clone()).range_stream(stale).await;
-    let refused = streamed.map(drop).expect_err("as in etcd");
-    assert_eq!(refused.code(), Code::Unimplemented);
+    let streamed = KvClient::new(proxied.clone()).range_stream(stale).await;
+    let rejected = streamed.map(drop).expect_err("as in etcd");
+    assert_eq!(rejected.code(), Code::Unimplemented);
 }
 
 #[tokio::test]
-async fn watchers_of_one_range_share_a_stream_and_the_late_catch_up() {
+async fn watchers_of_one_range_are_coalesced_after_catching_up() {
     let member = Member::alone();
     let proxy = proxy(&member, &[]);
     let first = write(member.channel().await, "k", "1").await;
@@ -272,11 +276,11 @@ async fn watchers_of_one_range_share_a_stream_and_the_late_catch_up() {
     for _ in 0..8 {
         watchers.push(Watcher::new(proxy.channel().await, "k", 0).await);
     }
-    let at_member = "etcd_debugging_mvcc_watcher_total";
-    wait_for_number(&member, at_member, "1").await;
+    let member_watchers = "etcd_debugging_mvcc_watcher_total";
+    wait_for_metric(&member, member_watchers, "1").await;
     let shared = "etcd_grpc_proxy_watchers_coalescing_total";
     assert_eq!(
-        number(&proxy.address(), "/proxy/metrics", shared).await,
+        metric(&proxy.address(), "/proxy/metrics", shared).await,
         "7"
     );
     let second = write(member.channel().await, "k", "2").await;
@@ -285,13 +289,13 @@ async fn watchers_of_one_range_share_a_stream_and_the_late_catch_up() {
     }
     // One that begins in the past hears all of it once, and then what the others hear.
     let mut late = Watcher::new(proxy.channel().await, "k", first).await;
-    let mut heard = Vec::new();
-    while heard.len() < 2 {
+    let mut revisions = Vec::new();
+    while revisions.len() < 2 {
         let response = late.next().await;
         let kvs = response.events.iter().filter_map(|event| event.kv.as_ref());
-        heard.extend(kvs.map(|kv| kv.mod_revision));
+        revisions.extend(kvs.map(|kv| kv.mod_revision));
     }
-    assert_eq!(heard, [first, second]);
+    assert_eq!(revisions, [first, second]);
     for round in 3..6 {
         let revision = write(proxy.channel().await, "k", &round.to_string()).await;
         for watcher in watchers.iter_mut().chain([&mut late]) {
@@ -299,9 +303,9 @@ async fn watchers_of_one_range_share_a_stream_and_the_late_catch_up() {
         }
     }
     // The late one has joined the others.
-    wait_for_number(&member, at_member, "1").await;
+    wait_for_metric(&member, member_watchers, "1").await;
     let coalesced = "etcd_grpc_proxy_events_coalescing_total";
-    let coalesced = number(&proxy.address(), "/proxy/metrics", coalesced).await;
+    let coalesced = metric(&proxy.address(), "/proxy/metrics", coalesced).await;
     assert!(
         coalesced.parse::<u64>().expect("a number") >= 4 * 7,
         "{coalesced}"
@@ -309,7 +313,7 @@ async fn watchers_of_one_range_share_a_stream_and_the_late_catch_up() {
 }
 
 #[tokio::test]
-async fn a_watch_goes_on_when_its_member_comes_back() {
+async fn watch_resumes_after_a_member_restart() {
     let mut member = Member::alone();
     let proxy = proxy(&member, &[]);
     let mut watcher = Watcher::new(proxy.channel().await, "k", 0).await;
@@ -327,34 +331,34 @@ async fn a_watch_goes_on_when_its_member_comes_back() {
 }
 
 #[tokio::test]
-async fn a_watch_that_its_client_leaves_while_it_catches_up_leaves_nothing_behind() {
+async fn watch_dropped_during_catch_up_releases_its_upstream_watches() {
     let member = Member::alone();
     let proxy = proxy(&member, &[]);
     let first = write(member.channel().await, "k", "1").await;
     write(member.channel().await, "other", "1").await;
     let watcher = Watcher::new(proxy.channel().await, "k", first + 1).await;
-    let at_member = "etcd_debugging_mvcc_watcher_total";
+    let member_watchers = "etcd_debugging_mvcc_watcher_total";
     // Its own stream, and the one that it will share.
-    wait_for_number(&member, at_member, "2").await;
+    wait_for_metric(&member, member_watchers, "2").await;
     drop(watcher);
-    wait_for_number(&member, at_member, "0").await;
+    wait_for_metric(&member, member_watchers, "0").await;
 }
 
 #[tokio::test]
-async fn who_may_not_read_a_range_does_not_join_those_who_watch_it() {
+async fn unauthorized_watcher_cannot_join_a_coalesced_watch() {
     let member = Member::alone();
     let proxy = proxy(&member, &[]);
     let _watcher = Watcher::new(proxy.channel().await, "k", 0).await;
     crate::auth::set_up(&member)
         .await
         .expect("nobody is asked for yet");
-    let (_refused, created) = Watcher::ask(proxy.channel().await, "k", 0).await;
+    let (_rejected, created) = Watcher::request(proxy.channel().await, "k", 0).await;
     assert!(created.created && created.canceled, "{created:?}");
     assert_eq!(created.cancel_reason, "etcdserver: user name is empty");
 }
 
 #[tokio::test]
-async fn calls_go_on_to_a_member_that_lives() {
+async fn requests_fail_over_to_a_live_member() {
     let member = Member::alone();
     let endpoints = format!("127.0.0.1:{},{}", free_port(), member.client_address());
     let proxy = Proxy::start("grpc-proxy", &["--endpoints", &endpoints], READY);
@@ -364,10 +368,10 @@ async fn calls_go_on_to_a_member_that_lives() {
         "200".to_owned(),
         r#"{"health":"true","reason":""}"#.to_owned(),
     );
-    assert_eq!(page(&proxy.address(), "/health").await, healthy);
-    assert_eq!(page(&proxy.address(), "/proxy/health").await, healthy);
+    assert_eq!(http_get(&proxy.address(), "/health").await, healthy);
+    assert_eq!(http_get(&proxy.address(), "/proxy/health").await, healthy);
     drop(member);
-    let (code, text) = page(&proxy.address(), "/health").await;
+    let (code, text) = http_get(&proxy.address(), "/health").await;
     assert_eq!(code, "503", "{text}");
     assert!(
         text.starts_with(r#"{"health":"false","reason":"GET ERROR:"#),
@@ -376,10 +380,14 @@ async fn calls_go_on_to_a_member_that_lives() {
 }
 
 #[tokio::test]
-async fn a_proxy_that_synchronizes_goes_where_the_members_say_that_they_are() {
+async fn auto_sync_switches_to_the_advertised_client_urls() {
     let member = Member::alone();
-    let detour = member.client_address();
-    let gateway = Proxy::start("gateway", &["--endpoints", &detour], "ready to proxy");
+    let member_address = member.client_address();
+    let gateway = Proxy::start(
+        "gateway",
+        &["--endpoints", &member_address],
+        "ready to proxy",
+    );
     let endpoint = gateway.address();
     let flags = [
         ["--endpoints", &endpoint],
@@ -393,7 +401,7 @@ async fn a_proxy_that_synchronizes_goes_where_the_members_say_that_they_are() {
 }
 
 #[tokio::test]
-async fn ordered_reads_do_not_go_back_to_a_member_that_is_behind() {
+async fn serializable_ordering_rejects_reads_from_a_lagging_member() {
     // Two clusters are as far apart as members can be.
     let (ahead, behind) = (Member::alone(), Member::alone());
     write(ahead.channel().await, "k", "v").await;
@@ -407,23 +415,26 @@ async fn ordered_reads_do_not_go_back_to_a_member_that_is_behind() {
     }
     drop(ahead);
     assert_eq!(read(plain.channel().await, range("k", "")).await, []);
-    let refused = KvClient::new(ordered.channel().await)
+    let rejected = KvClient::new(ordered.channel().await)
         .range(range("k", ""))
         .await;
-    let refused = refused.expect_err("nobody is as far");
-    let words = "etcdclient: no cluster members have a revision higher than the previously received revision";
-    assert_eq!((refused.code(), refused.message()), (Code::Unknown, words));
+    let rejected = rejected.expect_err("nobody is as far");
+    let expected_message = "etcdclient: no cluster members have a revision higher than the previously received revision";
+    assert_eq!(
+        (rejected.code(), rejected.message()),
+        (Code::Unknown, expected_message)
+    );
 }
 
 #[tokio::test]
-async fn profiles_are_shown_where_they_are_asked_for_and_no_limit_is_etcds_default() {
+async fn pprof_is_opt_in_and_zero_size_limits_mean_the_default() {
     let member = Member::alone();
     let path = "/debug/pprof/cmdline";
-    let silent = proxy(&member, &[]);
-    assert_eq!(page(&silent.address(), path).await.0, "404");
+    let without_pprof = proxy(&member, &[]);
+    assert_eq!(http_get(&without_pprof.address(), path).await.0, "404");
     let limits = ["--max-send-bytes", "0", "--max-recv-bytes", "0"];
     let proxy = proxy(&member, &[&limits[..], &["--enable-pprof"]].concat());
-    let (code, text) = page(&proxy.address(), path).await;
+    let (code, text) = http_get(&proxy.address(), path).await;
     assert_eq!(code, "200");
     assert!(text.ends_with("--enable-pprof"), "{text}");
     write(proxy.channel().await, "k", "v").await;
@@ -441,12 +452,12 @@ async fn leases_locks_and_tokens_pass_through() {
     let renewed = leases.lease_keep_alive(tokio_stream::iter(renewals)).await;
     let mut renewed = renewed.expect("it is opened").into_inner();
     for (id, ttl) in [(7, 600), (8, 0), (7, 600)] {
-        let answer = renewed
+        let response = renewed
             .message()
             .await
             .expect("it goes on")
             .expect("an answer");
-        assert_eq!((answer.id, answer.ttl), (id, ttl));
+        assert_eq!((response.id, response.ttl), (id, ttl));
     }
     let lock = LockRequest {
         name: "l".into(),
@@ -470,32 +481,32 @@ async fn leases_locks_and_tokens_pass_through() {
         ..range("k", "")
     };
     let mut kv = KvClient::new(proxy.channel().await);
-    let allowed = kv.range(crate::auth::with(&alice, stale())).await;
+    let allowed = kv.range(crate::auth::with_token(&alice, stale())).await;
     assert_eq!(allowed.expect("alice may").into_inner().kvs.len(), 1);
-    let refused = kv.range(stale()).await.expect_err("nobody may not");
-    assert_eq!(refused.message(), "etcdserver: user name is empty");
+    let rejected = kv.range(stale()).await.expect_err("nobody may not");
+    assert_eq!(rejected.message(), "etcdserver: user name is empty");
 }
 
 #[tokio::test]
-async fn both_sides_may_be_tls() {
-    let authority = Authority::new();
-    let mut member = client_security::secure(&authority, &[]);
+async fn tls_works_toward_both_clients_and_members() {
+    let ca = Authority::new();
+    let mut member = client_security::tls_member(&ca, &[]);
     member.start();
     let endpoint = format!("https://{}", member.client_address());
-    let (ca, certificate, key) = (
-        authority.certificate(),
-        authority.path("server.pem"),
-        authority.path("server.key"),
+    let (ca_file, certificate, key) = (
+        ca.certificate(),
+        ca.path("server.pem"),
+        ca.path("server.key"),
     );
     let flags = [
         ["--endpoints", &endpoint],
-        ["--cacert", &ca],
+        ["--cacert", &ca_file],
         ["--cert-file", &certificate],
         ["--key-file", &key],
     ];
     let proxy = Proxy::start("grpc-proxy", flags.as_flattened(), READY);
     let info = TlsInfo {
-        trusted_ca_file: ca,
+        trusted_ca_file: ca_file,
         ..TlsInfo::default()
     };
     let channel = auth_matrix::connect_as(proxy.address(), &info).await;
@@ -505,15 +516,15 @@ async fn both_sides_may_be_tls() {
     let mut plain = TcpStream::connect(proxy.address())
         .await
         .expect("it listens");
-    let asked = plain.write_all(b"GET /health HTTP/1.1\r\n\r\n").await;
-    asked.expect("it is sent");
-    let mut answer = Vec::new();
-    let _ = plain.read_to_end(&mut answer).await;
-    assert!(!answer.starts_with(b"HTTP"), "{answer:?}");
+    let sent = plain.write_all(b"GET /health HTTP/1.1\r\n\r\n").await;
+    sent.expect("it is sent");
+    let mut response = Vec::new();
+    let _ = plain.read_to_end(&mut response).await;
+    assert!(!response.starts_with(b"HTTP"), "{response:?}");
 }
 
 #[tokio::test]
-async fn proxies_that_register_list_each_other() {
+async fn registered_proxies_list_each_other() {
     let member = Member::alone();
     let addresses = ["10.0.0.1:1", "10.0.0.2:2"];
     let proxies = addresses.map(|address| {
@@ -538,7 +549,7 @@ async fn proxies_that_register_list_each_other() {
 }
 
 #[tokio::test]
-async fn messages_are_logged_without_passwords_where_that_is_asked_for() {
+async fn grpc_logging_omits_passwords() {
     let member = Member::alone();
     let proxy = proxy(&member, &["--experimental-enable-grpc-logging"]);
     write(proxy.channel().await, "k", "v").await;
@@ -549,22 +560,23 @@ async fn messages_are_logged_without_passwords_where_that_is_asked_for() {
     };
     let mut auth = AuthClient::new(proxy.channel().await);
     auth.user_add(user.clone()).await.expect("she is new");
-    let refused = auth.user_add(user).await.expect_err("there is one");
-    assert_eq!(refused.message(), "etcdserver: user name already exists");
+    let rejected = auth.user_add(user).await.expect_err("there is one");
+    assert_eq!(rejected.message(), "etcdserver: user name already exists");
     // As etcd 3.7.4 writes them, but for the password.
     let put = r#""grpc.service":"etcdserverpb.KV","grpc.method":"Put","peer.address":"127.0.0.1:"#;
     let add =
         r#""grpc.service":"etcdserverpb.Auth","grpc.method":"UserAdd","peer.address":"127.0.0.1:"#;
-    let asked =
+    let request_prefix =
         r#""msg":"received payload logged as grpc.request.content field","grpc.request.content":"#;
-    let answered = r#""msg":"returned response payload logged as grpc.response.content field","#;
+    let response_prefix =
+        r#""msg":"returned response payload logged as grpc.response.content field","#;
     for line in [
-        format!(r#"{asked}"{{\"key\":\"aw==\",\"value\":\"dg==\"}}",{put}"#),
-        format!(r#"{asked}"{{\"name\":\"alice\"}}",{add}"#),
-        format!(r#"{answered}"grpc.response.content":"{{\"header\":{{\"clusterId\":\""#),
+        format!(r#"{request_prefix}"{{\"key\":\"aw==\",\"value\":\"dg==\"}}",{put}"#),
+        format!(r#"{request_prefix}"{{\"name\":\"alice\"}}",{add}"#),
+        format!(r#"{response_prefix}"grpc.response.content":"{{\"header\":{{\"clusterId\":\""#),
         format!(
-            r#"{answered}"grpc.response.error":"{}","grpc.response.content":"",{add}"#,
-            refused.message()
+            r#"{response_prefix}"grpc.response.error":"{}","grpc.response.content":"",{add}"#,
+            rejected.message()
         ),
     ] {
         proxy.wait_for_log(&line);

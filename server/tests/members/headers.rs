@@ -8,7 +8,7 @@ use crate::cluster::start;
 use crate::support::Member;
 
 /// A request of a client that is not of 3.8 yet; it prints what it does not know, too.
-fn by_a_client_of_3_7<T>(request: T) -> Request<T> {
+fn from_3_7_client<T>(request: T) -> Request<T> {
     let mut request = Request::new(request);
     let version = "3.7".parse().expect("it is ASCII");
     request.metadata_mut().insert("client-api-version", version);
@@ -16,7 +16,7 @@ fn by_a_client_of_3_7<T>(request: T) -> Request<T> {
 }
 
 #[tokio::test]
-async fn every_member_names_its_leader_in_its_answers() {
+async fn every_member_reports_the_leader_id_in_response_headers() {
     let mut members = Member::cluster(3);
     start(&mut members);
     let mut leaders = Vec::new();
@@ -56,14 +56,14 @@ async fn every_member_names_its_leader_in_its_answers() {
 }
 
 #[tokio::test]
-async fn a_client_of_3_7_gets_the_bytes_of_3_7() {
+async fn leader_id_is_omitted_for_3_7_clients() {
     let member = Member::alone();
     let put = pb::PutRequest {
         key: "key".into(),
         ..pb::PutRequest::default()
     };
     let mut kv = member.kv().await;
-    let answer = kv.put(by_a_client_of_3_7(put)).await.expect("it serves");
+    let response = kv.put(from_3_7_client(put)).await.expect("it serves");
     let create = RequestUnion::CreateRequest(pb::WatchCreateRequest {
         key: "key".into(),
         ..pb::WatchCreateRequest::default()
@@ -72,14 +72,14 @@ async fn a_client_of_3_7_gets_the_bytes_of_3_7() {
         request_union: Some(create),
     };
     let mut watch = member.watch().await;
-    let watch = watch.watch(by_a_client_of_3_7(tokio_stream::iter([create])));
+    let watch = watch.watch(from_3_7_client(tokio_stream::iter([create])));
     let mut watch = watch.await.expect("it serves").into_inner();
     let created = watch
         .message()
         .await
         .expect("it serves")
         .expect("an answer");
-    for header in [answer.into_inner().header, created.header] {
+    for header in [response.into_inner().header, created.header] {
         let header = header.expect("every answer has one");
         assert_ne!(header.member_id, 0);
         assert_eq!(header.leader_id, 0);
@@ -87,34 +87,44 @@ async fn a_client_of_3_7_gets_the_bytes_of_3_7() {
 }
 
 #[tokio::test]
-async fn maintenance_answers_with_a_header_whom_etcd_3_8_would() {
+async fn maintenance_headers_from_etcd_3_8_are_omitted_for_3_7_clients() {
     let member = Member::alone();
     let mut maintenance = member.maintenance().await;
-    let own = maintenance.status(pb::StatusRequest {}).await;
-    let own = own.expect("it serves").into_inner().header.expect("one");
+    let status_header = maintenance.status(pb::StatusRequest {}).await;
+    let status_header = status_header
+        .expect("it serves")
+        .into_inner()
+        .header
+        .expect("one");
 
     let defragment = pb::DefragmentRequest {};
-    let answer = maintenance.defragment(defragment).await;
-    assert_eq!(answer.expect("it serves").into_inner().header, Some(own));
-    let answer = maintenance.defragment(by_a_client_of_3_7(defragment)).await;
-    assert_eq!(answer.expect("it serves").into_inner().header, None);
+    let response = maintenance.defragment(defragment).await;
+    assert_eq!(
+        response.expect("it serves").into_inner().header,
+        Some(status_header)
+    );
+    let response = maintenance.defragment(from_3_7_client(defragment)).await;
+    assert_eq!(response.expect("it serves").into_inner().header, None);
 
     let to_itself = pb::MoveLeaderRequest {
-        target_id: own.member_id,
+        target_id: status_header.member_id,
     };
-    let answer = maintenance.move_leader(to_itself).await;
-    assert_eq!(answer.expect("it serves").into_inner().header, Some(own));
-    let answer = maintenance.move_leader(by_a_client_of_3_7(to_itself)).await;
-    assert_eq!(answer.expect("it serves").into_inner().header, None);
+    let response = maintenance.move_leader(to_itself).await;
+    assert_eq!(
+        response.expect("it serves").into_inner().header,
+        Some(status_header)
+    );
+    let response = maintenance.move_leader(from_3_7_client(to_itself)).await;
+    assert_eq!(response.expect("it serves").into_inner().header, None);
 
-    let answer = maintenance.snapshot(pb::SnapshotRequest {}).await;
-    let mut pieces = answer.expect("it serves").into_inner();
-    while let Some(piece) = pieces.message().await.expect("it serves") {
-        assert_eq!(piece.header, Some(own));
+    let response = maintenance.snapshot(pb::SnapshotRequest {}).await;
+    let mut chunks = response.expect("it serves").into_inner();
+    while let Some(chunk) = chunks.message().await.expect("it serves") {
+        assert_eq!(chunk.header, Some(status_header));
     }
-    let request = by_a_client_of_3_7(pb::SnapshotRequest {});
-    let answer = maintenance.snapshot(request).await;
-    let mut pieces = answer.expect("it serves").into_inner();
-    let first = pieces.message().await.expect("it serves").expect("a piece");
+    let request = from_3_7_client(pb::SnapshotRequest {});
+    let response = maintenance.snapshot(request).await;
+    let mut chunks = response.expect("it serves").into_inner();
+    let first = chunks.message().await.expect("it serves").expect("a piece");
     assert_eq!(first.header, None);
 }

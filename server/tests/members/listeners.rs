@@ -3,7 +3,7 @@
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
 
-use crate::pages::get;
+use crate::http_endpoints::get;
 use crate::support::{Member, Proxy, free_port};
 
 fn has_ipv6() -> bool {

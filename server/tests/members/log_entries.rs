@@ -42,9 +42,9 @@ pub(crate) fn append(member: &Member, payloads: &[Bytes]) -> u64 {
         must_sync: true,
         ..Write::default()
     };
-    let mut log = recovered.wal;
-    log.append(&write).expect("there is room");
-    log.sync().expect("there is room");
+    let mut wal_writer = recovered.wal;
+    wal_writer.append(&write).expect("there is room");
+    wal_writer.sync().expect("there is room");
     first
 }
 

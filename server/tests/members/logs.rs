@@ -7,11 +7,11 @@ use std::process::Command;
 use quorate_net::grpc::etcdserverpb::auth_client::AuthClient;
 use quorate_proto::etcdserverpb as pb;
 
-use crate::pages::get;
+use crate::http_endpoints::get;
 use crate::support::{Member, quorate_after};
 
 /// The files in `directory` but `current`.
-fn others(directory: &Path, current: &Path) -> Vec<PathBuf> {
+fn rotated_files(directory: &Path, current: &Path) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(directory).expect("it is there");
     entries
         .map(|entry| entry.expect("it can be read").path())
@@ -24,7 +24,7 @@ fn text(path: &Path) -> String {
 }
 
 #[test]
-fn a_full_log_file_makes_way_and_no_line_is_lost() {
+fn full_log_file_is_rotated_without_losing_lines() {
     const MEGABYTE: usize = 1 << 20;
     let directory = tempfile::tempdir().expect("there is room");
     let current = directory.path().join("etcd.log");
@@ -39,16 +39,16 @@ fn a_full_log_file_makes_way_and_no_line_is_lost() {
     member.start();
     assert!(member.terminate().success());
 
-    let kept = others(directory.path(), &current);
-    assert_eq!(kept.len(), 1, "{kept:?}");
-    let name = kept[0].file_name().expect("a name").to_string_lossy();
+    let rotated = rotated_files(directory.path(), &current);
+    assert_eq!(rotated.len(), 1, "{rotated:?}");
+    let name = rotated[0].file_name().expect("a name").to_string_lossy();
     assert!(
         name.starts_with("etcd-2") && name.ends_with(".log"),
         "{name}"
     );
-    let kept = text(&kept[0]);
-    assert!(kept.len() <= MEGABYTE && kept.len() > before.len());
-    let all = kept + &text(&current);
+    let rotated = text(&rotated[0]);
+    assert!(rotated.len() <= MEGABYTE && rotated.len() > before.len());
+    let all = rotated + &text(&current);
     let lines = all.strip_prefix(&before).expect("it is only appended to");
     let messages: Vec<String> = lines
         .lines()
@@ -72,7 +72,7 @@ fn a_full_log_file_makes_way_and_no_line_is_lost() {
 }
 
 #[test]
-fn a_log_for_people_and_a_level_reach_every_output() {
+fn console_format_and_log_level_apply_to_every_output() {
     let directory = tempfile::tempdir().expect("there is room");
     let (one, two) = (directory.path().join("one"), directory.path().join("two"));
     let outputs = format!("--log-outputs=stderr,{},{}", one.display(), two.display());
@@ -81,12 +81,12 @@ fn a_log_for_people_and_a_level_reach_every_output() {
     member.start();
     assert!(member.terminate().success());
     // A background thread may log while the process exits, and such a line can miss an output.
-    let (lines, others) = (text(&one), text(&two));
+    let (lines, rotated_files) = (text(&one), text(&two));
     assert!(
-        lines.starts_with(&others) || others.starts_with(&lines),
-        "{lines}\n{others}"
+        lines.starts_with(&rotated_files) || rotated_files.starts_with(&lines),
+        "{lines}\n{rotated_files}"
     );
-    assert!(others.contains("\tready to serve client requests\n"));
+    assert!(rotated_files.contains("\tready to serve client requests\n"));
     let ready = lines
         .lines()
         .find(|line| line.ends_with("\tready to serve client requests"))
@@ -151,7 +151,7 @@ async fn a_stalled_stderr_blocks_neither_requests_nor_other_outputs_nor_shutdown
 }
 
 #[tokio::test]
-async fn a_fifo_whose_reader_comes_late_is_told_about_dropped_lines() {
+async fn late_fifo_reader_receives_a_dropped_lines_notice() {
     let directory = tempfile::tempdir().unwrap();
     let fifo = make_fifo(directory.path());
     let outputs = format!("--log-outputs=stderr,file://{fifo}");

@@ -14,7 +14,7 @@ use crate::support::Member;
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 
 /// Leaves about 50 MB for data. Most of the rest goes to thread stacks.
-const LIMIT: &str = "ulimit -d 430000";
+const MEMORY_LIMIT: &str = "ulimit -d 430000";
 
 fn txn(requests: impl Iterator<Item = Request>) -> pb::TxnRequest {
     let operation = |request| pb::RequestOp {
@@ -71,7 +71,7 @@ async fn free_and_write(member: &Member) {
 
 #[tokio::test]
 async fn a_full_member_serves_reads_and_deletes_and_then_accepts_writes_again() {
-    let mut member = Member::cluster(1).remove(0).after_shell(LIMIT);
+    let mut member = Member::cluster(1).remove(0).after_shell(MEMORY_LIMIT);
     member.start();
     member.wait_for_log("the quota may not fit in the memory limit");
     let mut leases = member.lease().await;
@@ -90,7 +90,7 @@ async fn a_full_member_serves_reads_and_deletes_and_then_accepts_writes_again() 
 #[tokio::test]
 async fn a_limited_member_stops_writes_through_others_and_clears_its_alarm_after_a_restart() {
     let mut members = Member::cluster(2);
-    let limited = members.remove(1).after_shell(LIMIT);
+    let limited = members.remove(1).after_shell(MEMORY_LIMIT);
     members.push(limited);
     start(&mut members);
     fill(&members[0]).await;
@@ -109,7 +109,7 @@ fn a_member_starts_under_a_limit_just_above_the_default_arena_size() {
 
 #[test]
 fn a_failed_allocation_is_logged() {
-    let mut member = Member::cluster(1).remove(0).after_shell(LIMIT);
+    let mut member = Member::cluster(1).remove(0).after_shell(MEMORY_LIMIT);
     member.start();
     // Incomplete request bodies are buffered, and together these exceed the limit.
     let mut request = b"POST /v3/kv/put HTTP/1.1\r\ncontent-length: 8000000\r\n\r\n".to_vec();

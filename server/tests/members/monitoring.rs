@@ -6,11 +6,11 @@ use bytes::Bytes;
 use quorate_proto::etcdserverpb as pb;
 
 use crate::cluster::start;
-use crate::pages::get;
+use crate::http_endpoints::get;
 use crate::support::Member;
 
 /// The metrics that the mixin names, each with the labels that it selects or sums by.
-const ASKED: [(&str, &[&str]); 21] = [
+const MIXIN_METRICS: [(&str, &[&str]); 21] = [
     ("etcd_disk_backend_commit_duration_seconds_bucket", &["le"]),
     ("etcd_disk_wal_fsync_duration_seconds_bucket", &["le"]),
     ("etcd_mvcc_db_total_size_in_bytes", &[]),
@@ -44,7 +44,7 @@ const ASKED: [(&str, &[&str]); 21] = [
 ];
 
 /// The codes of calls that the mixin takes for failures of the server.
-const FAILURES: [&str; 7] = [
+const FAILURE_CODES: [&str; 7] = [
     "Unknown",
     "FailedPrecondition",
     "ResourceExhausted",
@@ -55,10 +55,10 @@ const FAILURES: [&str; 7] = [
 ];
 
 /// A page of metrics: values by name, with the labels as they stand there.
-struct Page(BTreeMap<String, Vec<(String, f64)>>);
+struct Scrape(BTreeMap<String, Vec<(String, f64)>>);
 
-impl Page {
-    fn of(member: &Member) -> Self {
+impl Scrape {
+    fn fetch(member: &Member) -> Self {
         let (_, text) = get(&member.client_address(), "/metrics");
         let mut series: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for line in text.lines().filter(|line| !line.starts_with('#')) {
@@ -72,10 +72,10 @@ impl Page {
     }
 
     /// The sum over all labels that `takes`.
-    fn sum(&self, name: &str, takes: impl Fn(&str) -> bool) -> f64 {
+    fn sum(&self, name: &str, filter: impl Fn(&str) -> bool) -> f64 {
         let series = self.0.get(name).into_iter().flatten();
-        let taken = series.filter(|(labels, _)| takes(labels));
-        taken.map(|(_, value)| value).sum()
+        let matching = series.filter(|(labels, _)| filter(labels));
+        matching.map(|(_, value)| value).sum()
     }
 
     fn total(&self, name: &str) -> f64 {
@@ -84,7 +84,7 @@ impl Page {
 }
 
 #[tokio::test]
-async fn etcds_mixin_finds_its_metrics_and_nothing_to_warn_of() {
+async fn etcd_mixin_finds_its_metrics_and_raises_no_alerts() {
     let mut members: Vec<_> = Member::cluster(3)
         .into_iter()
         .map(|member| member.with(&["--metrics", "extensive"]))
@@ -109,10 +109,10 @@ async fn etcds_mixin_finds_its_metrics_and_nothing_to_warn_of() {
     }
     for member in &members {
         // Round trips are measured when somebody asks.
-        Page::of(member);
-        let page = Page::of(member);
-        for (name, labels) in ASKED {
-            let series = page.0.get(name);
+        Scrape::fetch(member);
+        let scrape = Scrape::fetch(member);
+        for (name, labels) in MIXIN_METRICS {
+            let series = scrape.0.get(name);
             let series = series.unwrap_or_else(|| panic!("{} has no {name}", member.name));
             for label in labels {
                 let has_label = |labels: &str| labels.contains(&format!("{label}=\""));
@@ -124,18 +124,18 @@ async fn etcds_mixin_finds_its_metrics_and_nothing_to_warn_of() {
         }
 
         // The conditions of its rules that do not depend on how busy this machine is.
-        assert!(page.total("etcd_server_has_leader") >= 1.0);
-        assert!(page.total("etcd_server_leader_changes_seen_total") < 4.0);
-        assert!(page.total("etcd_server_proposals_failed_total") < 1.0);
-        let failed = page.sum("grpc_server_handled_total", |labels| {
+        assert!(scrape.total("etcd_server_has_leader") >= 1.0);
+        assert!(scrape.total("etcd_server_leader_changes_seen_total") < 4.0);
+        assert!(scrape.total("etcd_server_proposals_failed_total") < 1.0);
+        let failed = scrape.sum("grpc_server_handled_total", |labels| {
             let is_code = |code: &&str| labels.contains(&format!("grpc_code=\"{code}\""));
-            FAILURES.iter().any(is_code)
+            FAILURE_CODES.iter().any(is_code)
         });
-        let handled = page.total("grpc_server_handled_total");
+        let handled = scrape.total("grpc_server_handled_total");
         assert!(handled >= 100.0 && failed <= handled / 100.0, "{failed}");
-        let size = page.total("etcd_mvcc_db_total_size_in_bytes");
-        let in_use = page.total("etcd_mvcc_db_total_size_in_use_in_bytes");
-        let quota = page.total("etcd_server_quota_backend_bytes");
+        let size = scrape.total("etcd_mvcc_db_total_size_in_bytes");
+        let in_use = scrape.total("etcd_mvcc_db_total_size_in_use_in_bytes");
+        let quota = scrape.total("etcd_server_quota_backend_bytes");
         assert!(
             size < quota * 0.95 && in_use > size * 0.5,
             "{in_use} of {size}"

@@ -35,31 +35,31 @@ impl Zone {
             let mut buffer = [0; 4096];
             loop {
                 let (length, from) = socket.recv_from(&mut buffer).expect("it stays bound");
-                if let Some(answer) = self.answer(&buffer[..length]) {
-                    let _ = socket.send_to(&answer, from);
+                if let Some(response) = self.respond(&buffer[..length]) {
+                    let _ = socket.send_to(&response, from);
                 }
             }
         });
         bound
     }
 
-    fn answer(&self, question: &[u8]) -> Option<Vec<u8>> {
-        let question = Message::from_vec(question).ok()?;
-        let query = question.queries.first()?.clone();
-        let mut answer = Message::response(question.metadata.id, question.metadata.op_code);
-        answer.metadata.recursion_desired = question.metadata.recursion_desired;
-        answer.metadata.recursion_available = true;
-        let known = |(name, _): &&(Name, RData)| name == query.name();
-        if !self.records.iter().any(|record| known(&record)) {
-            answer.metadata.response_code = ResponseCode::NXDomain;
+    fn respond(&self, request: &[u8]) -> Option<Vec<u8>> {
+        let request = Message::from_vec(request).ok()?;
+        let query = request.queries.first()?.clone();
+        let mut response = Message::response(request.metadata.id, request.metadata.op_code);
+        response.metadata.recursion_desired = request.metadata.recursion_desired;
+        response.metadata.recursion_available = true;
+        let has_name = |(name, _): &&(Name, RData)| name == query.name();
+        if !self.records.iter().any(|record| has_name(&record)) {
+            response.metadata.response_code = ResponseCode::NXDomain;
         }
-        for (name, data) in self.records.iter().filter(known) {
+        for (name, data) in self.records.iter().filter(has_name) {
             if data.record_type() == query.query_type() || query.query_type() == RecordType::ANY {
-                answer.add_answer(Record::from_rdata(name.clone(), 60, data.clone()));
+                response.add_answer(Record::from_rdata(name.clone(), 60, data.clone()));
             }
         }
-        answer.add_query(query);
-        answer.to_vec().ok()
+        response.add_query(query);
+        response.to_vec().ok()
     }
 }
 
@@ -68,26 +68,30 @@ fn parse(name: &str) -> Name {
 }
 
 /// Set for a test that runs in a network of its own.
-const INSIDE: &str = "QUORATE_TEST_INSIDE";
+const IN_NAMESPACE_VARIABLE: &str = "QUORATE_TEST_INSIDE";
 
 /// Whether this process has a network of its own, in which 127.0.0.1:53 is the system's name server. Otherwise the test
 /// of this name is run in such a one, and has nothing else to do here. Where the kernel permits no namespaces it is left
 /// out, and says so.
 pub(crate) fn in_own_network(test: &str) -> bool {
-    if std::env::var_os(INSIDE).is_some() {
+    if std::env::var_os(IN_NAMESPACE_VARIABLE).is_some() {
         return true;
     }
-    let own: &[&str] = &["--net", "--mount"];
-    let as_root: &[&str] = &["--user", "--map-root-user", "--net", "--mount"];
-    let is_permitted = |how: &&&[&str]| {
-        let mut tried = Command::new("unshare");
-        tried
-            .args(**how)
+    let namespaces: &[&str] = &["--net", "--mount"];
+    let with_user_namespace: &[&str] = &["--user", "--map-root-user", "--net", "--mount"];
+    let is_permitted = |flags: &&&[&str]| {
+        let mut probe = Command::new("unshare");
+        probe
+            .args(**flags)
             .arg("true")
             .output()
-            .is_ok_and(|tried| tried.status.success())
+            .is_ok_and(|probe| probe.status.success())
     };
-    let Some(how) = [own, as_root].iter().find(is_permitted).copied() else {
+    let Some(flags) = [namespaces, with_user_namespace]
+        .iter()
+        .find(is_permitted)
+        .copied()
+    else {
         println!("{test} is left out: no namespaces here");
         return false;
     };
@@ -96,12 +100,12 @@ pub(crate) fn in_own_network(test: &str) -> bool {
     std::fs::write(&configuration, "nameserver 127.0.0.1\n").expect("written");
     let script = "ip link set lo up && mount --bind \"$0\" /etc/resolv.conf && exec \"$@\"";
     let status = Command::new("unshare")
-        .args(how)
+        .args(flags)
         .args(["sh", "-c", script])
         .arg(configuration)
         .arg(std::env::current_exe().expect("it runs"))
         .args(["--exact", test, "--nocapture"])
-        .env(INSIDE, "1")
+        .env(IN_NAMESPACE_VARIABLE, "1")
         .status();
     assert!(status.expect("a shell").success(), "{test}");
     false

@@ -40,7 +40,7 @@ async fn value(member: &Member, key: &'static str) -> Option<Bytes> {
 }
 
 #[tokio::test]
-async fn a_put_is_read_back_with_etcds_revisions_and_header() {
+async fn put_is_read_back_with_etcd_revisions_and_header() {
     let member = Member::alone();
     let mut kv = member.kv().await;
     let first = kv
@@ -89,7 +89,7 @@ async fn a_put_is_read_back_with_etcds_revisions_and_header() {
 }
 
 #[tokio::test]
-async fn a_transaction_takes_the_branch_of_its_compares() {
+async fn transaction_compares_select_the_branch() {
     let member = Member::alone();
     let mut kv = member.kv().await;
     let version_is = |version| pb::Compare {
@@ -112,10 +112,10 @@ async fn a_transaction_takes_the_branch_of_its_compares() {
     assert!(created.succeeded);
     assert_eq!(created.header.expect("every answer has one").revision, 2);
 
-    let refused = kv.txn(txn(0)).await.expect("it is legal").into_inner();
-    assert!(!refused.succeeded);
-    let Some(Outcome::ResponseRange(range)) = &refused.responses[0].response else {
-        panic!("a range answers a range: {refused:?}");
+    let failed = kv.txn(txn(0)).await.expect("it is legal").into_inner();
+    assert!(!failed.succeeded);
+    let Some(Outcome::ResponseRange(range)) = &failed.responses[0].response else {
+        panic!("a range answers a range: {failed:?}");
     };
     assert_eq!(range.kvs[0].value.as_ref(), b"v");
 
@@ -131,10 +131,10 @@ async fn a_transaction_takes_the_branch_of_its_compares() {
 }
 
 #[tokio::test]
-async fn bad_requests_get_etcds_words() {
+async fn invalid_requests_return_etcd_errors() {
     let member = Member::alone();
     let mut kv = member.kv().await;
-    let refusals = [
+    let cases = [
         (
             kv.put(put("", "x")).await.expect_err("no key"),
             Code::InvalidArgument,
@@ -161,8 +161,8 @@ async fn bad_requests_get_etcds_words() {
             "etcdserver: request is too large",
         ),
     ];
-    for (refusal, code, message) in refusals {
-        assert_eq!((refusal.code(), refusal.message()), (code, message));
+    for (error, code, message) in cases {
+        assert_eq!((error.code(), error.message()), (code, message));
     }
 
     let future = kv
@@ -193,7 +193,7 @@ async fn bad_requests_get_etcds_words() {
 }
 
 #[tokio::test]
-async fn a_watch_sees_history_and_then_what_happens() {
+async fn watch_delivers_past_events_then_live_events() {
     let member = Member::alone();
     let mut kv = member.kv().await;
     kv.put(put("w/1", "old")).await.expect("it is legal");
@@ -206,11 +206,11 @@ async fn a_watch_sees_history_and_then_what_happens() {
         ..Default::default()
     };
     let (requests, outgoing) = tokio::sync::mpsc::channel(4);
-    let ask = |union| pb::WatchRequest {
+    let watch_request = |union| pb::WatchRequest {
         request_union: Some(union),
     };
     requests
-        .send(ask(RequestUnion::CreateRequest(create)))
+        .send(watch_request(RequestUnion::CreateRequest(create)))
         .await
         .expect("the stream is open");
     let stream = tokio_stream::wrappers::ReceiverStream::new(outgoing);
@@ -295,7 +295,7 @@ async fn a_watch_sees_history_and_then_what_happens() {
 
     let cancel = pb::WatchCancelRequest { watch_id: 0 };
     requests
-        .send(ask(RequestUnion::CancelRequest(cancel)))
+        .send(watch_request(RequestUnion::CancelRequest(cancel)))
         .await
         .expect("the stream is open");
     let canceled = responses
@@ -307,7 +307,7 @@ async fn a_watch_sees_history_and_then_what_happens() {
 }
 
 #[tokio::test]
-async fn a_lease_is_kept_alive_and_its_keys_go_with_it() {
+async fn lease_is_renewed_and_revoking_it_deletes_its_keys() {
     let member = Member::alone();
     let mut lease = member.lease().await;
     let granted = lease
@@ -337,15 +337,15 @@ async fn a_lease_is_kept_alive_and_its_keys_go_with_it() {
     let unknown = renewed.next().await.expect("an answer").expect("no error");
     assert_eq!((unknown.id, unknown.ttl), (4711, 0));
 
-    let left = lease
+    let time_to_live = lease
         .lease_time_to_live(pb::LeaseTimeToLiveRequest {
             id: granted.id,
             keys: true,
         })
         .await;
-    let left = left.expect("it is legal").into_inner();
+    let time_to_live = time_to_live.expect("it is legal").into_inner();
     assert_eq!(
-        (left.granted_ttl, left.keys),
+        (time_to_live.granted_ttl, time_to_live.keys),
         (60, vec![Bytes::from_static(b"leased")])
     );
     let all = lease
@@ -371,7 +371,7 @@ async fn a_lease_is_kept_alive_and_its_keys_go_with_it() {
 }
 
 #[tokio::test]
-async fn an_acked_put_survives_sigterm_and_kill() {
+async fn acknowledged_put_survives_sigterm_and_sigkill() {
     let mut member = Member::alone();
     member
         .kv()
@@ -441,7 +441,7 @@ async fn the_member_lists_itself_and_its_status() {
 }
 
 #[tokio::test]
-async fn a_snapshot_is_the_image_and_its_digest() {
+async fn snapshot_is_the_checkpoint_followed_by_its_digest() {
     let member = Member::alone();
     member
         .kv()
@@ -459,8 +459,8 @@ async fn a_snapshot_is_the_image_and_its_digest() {
         .into_iter()
         .map(|blob| blob.expect("no error"))
         .collect();
-    let (last, image) = blobs.split_last().expect("there is a digest at least");
-    let bytes: Vec<u8> = image
+    let (last, data_chunks) = blobs.split_last().expect("there is a digest at least");
+    let bytes: Vec<u8> = data_chunks
         .iter()
         .flat_map(|blob| blob.blob.iter().copied())
         .collect();
@@ -477,8 +477,8 @@ async fn a_snapshot_is_the_image_and_its_digest() {
     );
     assert_eq!((last.remaining_bytes, last.blob.len()), (0, 32));
     assert_eq!(
-        image[0].remaining_bytes as usize,
-        bytes.len() - image[0].blob.len()
+        data_chunks[0].remaining_bytes as usize,
+        bytes.len() - data_chunks[0].blob.len()
     );
 
     let hash = async |mut client: MaintenanceClient<Channel>| {
@@ -505,7 +505,7 @@ async fn a_snapshot_is_the_image_and_its_digest() {
 }
 
 #[tokio::test]
-async fn range_chunks_merge_into_the_range() {
+async fn range_stream_chunks_merge_into_the_range_response() {
     let member = Member::alone();
     let mut kv = member.kv().await;
     for number in 0..57 {
@@ -524,7 +524,7 @@ async fn range_chunks_merge_into_the_range() {
             limit,
             ..all.clone()
         };
-        let whole = kv
+        let expected = kv
             .range(range.clone())
             .await
             .expect("it is legal")
@@ -545,24 +545,24 @@ async fn range_chunks_merge_into_the_range() {
             merged.kvs.extend(chunk.kvs);
             (merged.header, merged.more, merged.count) = (chunk.header, chunk.more, chunk.count);
         }
-        assert_eq!(merged, whole, "limit {limit}");
+        assert_eq!(merged, expected, "limit {limit}");
     }
 }
 
 #[tokio::test]
-async fn a_second_process_cannot_have_the_data_or_the_port() {
+async fn second_process_cannot_use_the_same_client_port() {
     let member = Member::alone();
-    let mut rival = Member::cluster(1).remove(0);
+    let mut duplicate = Member::cluster(1).remove(0);
     let address = format!("http://{}", member.client_address());
-    rival = rival.with(&["--listen-client-urls", &address]);
-    rival.launch();
-    let (status, log) = rival.wait_exit();
+    duplicate = duplicate.with(&["--listen-client-urls", &address]);
+    duplicate.launch();
+    let (status, log) = duplicate.wait_exit();
     assert_eq!(status.code(), Some(1), "{log}");
     assert!(log.contains("in use"), "{log}");
 }
 
 #[tokio::test]
-async fn old_revisions_are_compacted_by_time() {
+async fn periodic_auto_compaction_removes_old_revisions() {
     let mut members = Member::cluster(1);
     let flags = ["--auto-compaction-retention", "200ms"];
     let mut member = members.remove(0).with(&flags);
@@ -580,8 +580,8 @@ async fn old_revisions_are_compacted_by_time() {
             ..Default::default()
         };
         if let Err(error) = kv.range(range).await {
-            let words = "etcdserver: mvcc: required revision has been compacted";
-            assert_eq!(error.message(), words);
+            let expected_message = "etcdserver: mvcc: required revision has been compacted";
+            assert_eq!(error.message(), expected_message);
             return;
         }
     }

@@ -5,31 +5,34 @@ use std::os::unix::net::UnixDatagram;
 use bytes::Bytes;
 use quorate_proto::etcdserverpb as pb;
 
-use crate::pages::get;
+use crate::http_endpoints::get;
 use crate::support::{Member, free_port};
 
 #[test]
-fn systemd_is_told_once_that_the_member_serves() {
+fn systemd_is_notified_of_readiness_once() {
     let directory = tempfile::tempdir().expect("there is room");
     let path = directory.path().join("notify");
-    let listening = UnixDatagram::bind(&path).expect("the name is free");
+    let notify_socket = UnixDatagram::bind(&path).expect("the name is free");
     let mut member = Member::cluster(1)
         .remove(0)
         .with_variable("NOTIFY_SOCKET", path.to_str().expect("it is UTF-8"));
     member.launch();
     let mut buffer = [0; 100];
-    let length = listening.recv(&mut buffer).expect("somebody sends");
+    let length = notify_socket.recv(&mut buffer).expect("somebody sends");
     assert_eq!(&buffer[..length], b"READY=1");
     // What was logged before may arrive here afterwards.
     member.wait_ready();
     member.wait_for_log("successfully notified init daemon");
-    listening.set_nonblocking(true).expect("it is a socket");
+    notify_socket.set_nonblocking(true).expect("it is a socket");
     assert!(member.terminate().success());
-    assert!(listening.recv(&mut buffer).is_err(), "it was told twice");
+    assert!(
+        notify_socket.recv(&mut buffer).is_err(),
+        "it was told twice"
+    );
 }
 
 #[test]
-fn a_socket_that_is_gone_does_not_keep_a_member_from_serving() {
+fn missing_notify_socket_does_not_prevent_serving() {
     let mut member = Member::cluster(1)
         .remove(0)
         .with_variable("NOTIFY_SOCKET", "/nosuch/socket");
@@ -46,7 +49,7 @@ fn put(key: &'static str) -> pb::PutRequest {
 }
 
 #[tokio::test]
-async fn without_syncs_a_member_says_so_and_keeps_what_it_has_when_it_is_killed() {
+async fn unsafe_no_fsync_logs_a_warning_and_writes_survive_sigkill() {
     let mut member = Member::cluster(1).remove(0).with(&["--unsafe-no-fsync"]);
     member.start();
     member.wait_for_log("fsync is disabled");
@@ -73,7 +76,7 @@ async fn without_syncs_a_member_says_so_and_keeps_what_it_has_when_it_is_killed(
 }
 
 /// A value of `/proc/PID/status`, in KB.
-fn memory(member: &Member, name: &str) -> u64 {
+fn proc_status_kb(member: &Member, name: &str) -> u64 {
     let path = format!("/proc/{}/status", member.process_id());
     let status = std::fs::read_to_string(path).expect("the process runs");
     let value = status.lines().find_map(|line| line.strip_prefix(name));
@@ -88,14 +91,14 @@ fn memory(member: &Member, name: &str) -> u64 {
 }
 
 #[tokio::test]
-async fn memory_is_locked_where_that_is_permitted_and_a_limit_ends_the_start() {
+async fn mlock_locks_memory_or_fails_startup_if_not_permitted() {
     let mut member = Member::cluster(1).remove(0).with(&["--memory-mlock"]);
     member.launch();
-    if let Err(refused) = quorate_server::memory::check() {
+    if let Err(rejected) = quorate_server::memory::check() {
         let (status, log) = member.wait_exit();
         assert_eq!(status.code(), Some(1));
         assert!(
-            log.contains("cannot start") && log.contains(&refused),
+            log.contains("cannot start") && log.contains(&rejected),
             "{log}"
         );
         return;
@@ -111,11 +114,11 @@ async fn memory_is_locked_where_that_is_permitted_and_a_limit_ends_the_start() {
         kv.put(put).await.expect("it is legal");
     }
     // Reserved memory is locked as well, but not made real.
-    assert!(memory(&member, "VmLck") > 16 << 10);
+    assert!(proc_status_kb(&member, "VmLck") > 16 << 10);
     assert!(
-        memory(&member, "VmRSS") < 400 << 10,
+        proc_status_kb(&member, "VmRSS") < 400 << 10,
         "{} KB",
-        memory(&member, "VmRSS")
+        proc_status_kb(&member, "VmRSS")
     );
 }
 
@@ -152,11 +155,15 @@ async fn no_thread_runs_below_the_priority_of_the_process() {
     // Starts a thread of the blocking pool, which also hashes passwords and serves large reads.
     get(&member.client_address(), "/metrics");
 
-    let own = rustix::process::getpriority_process(None).expect("a thread can read its priority");
+    let process_nice =
+        rustix::process::getpriority_process(None).expect("a thread can read its priority");
     let threads = nice_values(&member);
     for expected in ["backup", "checkpoints", "packing", "tls", "tokio"] {
         let exists = threads.iter().any(|(name, _)| name.starts_with(expected));
         assert!(exists, "no {expected} thread in {threads:?}");
     }
-    assert!(threads.iter().all(|(_, nice)| *nice <= own), "{threads:?}");
+    assert!(
+        threads.iter().all(|(_, nice)| *nice <= process_nice),
+        "{threads:?}"
+    );
 }

@@ -7,10 +7,10 @@ use crate::authority::Authority;
 use crate::cluster::{has, start};
 use crate::support::{Member, free_port};
 
-const HERE: &[&str] = &["localhost", "127.0.0.1"];
+const LOCAL_HOSTS: &[&str] = &["localhost", "127.0.0.1"];
 
 /// Members of a new cluster that listen for peers by TLS.
-fn cluster(size: usize) -> Vec<Member> {
+fn tls_cluster(size: usize) -> Vec<Member> {
     let urls: Vec<_> = (0..size)
         .map(|_| format!("https://127.0.0.1:{}", free_port()))
         .collect();
@@ -35,15 +35,15 @@ fn cluster(size: usize) -> Vec<Member> {
 }
 
 /// With certificates on both sides, issued by this authority.
-fn mutual(member: Member, authority: &Authority, name: &str) -> Member {
+fn with_mutual_tls(member: Member, ca: &Authority, name: &str) -> Member {
     member.with(&[
         "--peer-cert-file",
-        &authority.path(&format!("{name}.pem")),
+        &ca.path(&format!("{name}.pem")),
         "--peer-key-file",
-        &authority.path(&format!("{name}.key")),
+        &ca.path(&format!("{name}.key")),
         "--peer-client-cert-auth",
         "--peer-trusted-ca-file",
-        &authority.certificate(),
+        &ca.certificate(),
     ])
 }
 
@@ -52,16 +52,16 @@ async fn put(member: &Member, key: &str) {
         key: key.to_owned().into(),
         ..pb::PutRequest::default()
     };
-    let answer = member.kv().await.put(request).await;
-    answer.expect("there is a leader");
+    let response = member.kv().await.put(request).await;
+    response.expect("there is a leader");
 }
 
 /// The certificate that a peer port shows.
-async fn shown(member: &Member, authority: &Authority, name: &str) -> Vec<u8> {
+async fn served_certificate(member: &Member, ca: &Authority, name: &str) -> Vec<u8> {
     let info = TlsInfo {
-        cert_file: authority.path(&format!("{name}.pem")),
-        key_file: authority.path(&format!("{name}.key")),
-        trusted_ca_file: authority.certificate(),
+        cert_file: ca.path(&format!("{name}.pem")),
+        key_file: ca.path(&format!("{name}.key")),
+        trusted_ca_file: ca.certificate(),
         ..TlsInfo::default()
     };
     let tls = ClientTls::new(&info).expect("the files are there");
@@ -74,23 +74,23 @@ async fn shown(member: &Member, authority: &Authority, name: &str) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn certificates_are_renewed_while_the_members_run() {
-    let authority = Authority::new();
+async fn peer_certificates_are_reloaded_without_a_restart() {
+    let ca = Authority::new();
     let names = ["a", "b", "c"];
     for name in names {
-        authority.issue(name, "peer", HERE);
+        ca.issue(name, "peer", LOCAL_HOSTS);
     }
-    let members = cluster(3).into_iter().zip(names);
+    let members = tls_cluster(3).into_iter().zip(names);
     let mut members: Vec<_> = members
-        .map(|(member, name)| mutual(member, &authority, name))
+        .map(|(member, name)| with_mutual_tls(member, &ca, name))
         .collect();
     start(&mut members);
     put(&members[0], "before").await;
-    let old = shown(&members[0], &authority, "a").await;
+    let old = served_certificate(&members[0], &ca, "a").await;
     for name in names {
-        authority.issue(name, "peer", HERE);
+        ca.issue(name, "peer", LOCAL_HOSTS);
     }
-    let new = shown(&members[0], &authority, "b").await;
+    let new = served_certificate(&members[0], &ca, "b").await;
     assert_ne!(old, new, "the new certificate is shown at once");
     // Restarted, this one shakes hands with the others anew.
     members[2].kill();
@@ -102,86 +102,88 @@ async fn certificates_are_renewed_while_the_members_run() {
 }
 
 #[tokio::test]
-async fn a_member_of_another_authority_stays_outside() {
+async fn peer_with_a_certificate_from_another_ca_is_rejected() {
     let (ours, theirs) = (Authority::new(), Authority::new());
-    ours.issue("a", "peer", HERE);
-    theirs.issue("a", "peer", HERE);
-    let mut members = cluster(3).into_iter();
-    let mut stranger = mutual(members.next().expect("of three"), &theirs, "a");
-    let mut members: Vec<_> = members.map(|member| mutual(member, &ours, "a")).collect();
-    stranger.launch();
+    ours.issue("a", "peer", LOCAL_HOSTS);
+    theirs.issue("a", "peer", LOCAL_HOSTS);
+    let mut members = tls_cluster(3).into_iter();
+    let mut outsider = with_mutual_tls(members.next().expect("of three"), &theirs, "a");
+    let mut members: Vec<_> = members
+        .map(|member| with_mutual_tls(member, &ours, "a"))
+        .collect();
+    outsider.launch();
     start(&mut members);
     members[0].wait_for_log("rejected connection on peer endpoint");
     put(&members[0], "k").await;
     assert!(has(&members[1], "k", false).await);
-    assert!(!stranger.has_logged("ready to serve client requests"));
-    assert!(!stranger.has_logged("became active"));
+    assert!(!outsider.has_logged("ready to serve client requests"));
+    assert!(!outsider.has_logged("became active"));
 }
 
 #[tokio::test]
-async fn only_members_with_an_allowed_name_are_peers() {
-    let authority = Authority::new();
-    authority.issue("peer", "peer", HERE);
-    authority.issue("other", "other", HERE);
-    let members = cluster(3).into_iter().zip(["peer", "other", "peer"]);
+async fn peer_with_a_disallowed_common_name_is_rejected() {
+    let ca = Authority::new();
+    ca.issue("peer", "peer", LOCAL_HOSTS);
+    ca.issue("other", "other", LOCAL_HOSTS);
+    let members = tls_cluster(3).into_iter().zip(["peer", "other", "peer"]);
     let mut members: Vec<_> = members
         .map(|(member, name)| {
-            mutual(member, &authority, name).with(&["--peer-cert-allowed-cn", "peer"])
+            with_mutual_tls(member, &ca, name).with(&["--peer-cert-allowed-cn", "peer"])
         })
         .collect();
-    let mut stranger = members.remove(1);
-    stranger.launch();
+    let mut outsider = members.remove(1);
+    outsider.launch();
     start(&mut members);
     members[0].wait_for_log("client certificate authentication failed");
     put(&members[0], "k").await;
     assert!(has(&members[1], "k", false).await);
-    assert!(!stranger.has_logged("became active"));
+    assert!(!outsider.has_logged("became active"));
 }
 
 #[tokio::test]
-async fn a_client_certificate_must_be_for_the_address_it_comes_from() {
-    let authority = Authority::new();
-    authority.issue("server", "peer", HERE);
-    authority.issue("elsewhere", "peer", &["10.1.2.3"]);
+async fn peer_client_certificate_must_match_its_source_address() {
+    let ca = Authority::new();
+    ca.issue("server", "peer", LOCAL_HOSTS);
+    ca.issue("elsewhere", "peer", &["10.1.2.3"]);
     let client = [
         "--peer-client-cert-file".to_owned(),
-        authority.path("elsewhere.pem"),
+        ca.path("elsewhere.pem"),
         "--peer-client-key-file".to_owned(),
-        authority.path("elsewhere.key"),
+        ca.path("elsewhere.key"),
     ];
     let client: Vec<_> = client.iter().map(String::as_str).collect();
-    let with_client = |member: Member| mutual(member, &authority, "server").with(&client);
-    let mut refused: Vec<_> = cluster(2).into_iter().map(with_client).collect();
-    refused.iter_mut().for_each(Member::launch);
-    refused[0].wait_for_log("x509: certificate is valid for 10.1.2.3, not 127.0.0.1");
-    let mut taken: Vec<_> = cluster(2)
+    let with_client = |member: Member| with_mutual_tls(member, &ca, "server").with(&client);
+    let mut rejected: Vec<_> = tls_cluster(2).into_iter().map(with_client).collect();
+    rejected.iter_mut().for_each(Member::launch);
+    rejected[0].wait_for_log("x509: certificate is valid for 10.1.2.3, not 127.0.0.1");
+    let mut accepted: Vec<_> = tls_cluster(2)
         .into_iter()
         .map(|member| with_client(member).with(&["--peer-skip-client-san-verification"]))
         .collect();
-    start(&mut taken);
-    put(&taken[0], "k").await;
-    assert!(!refused[0].has_logged("became active"));
+    start(&mut accepted);
+    put(&accepted[0], "k").await;
+    assert!(!rejected[0].has_logged("became active"));
 }
 
 #[tokio::test]
-async fn members_make_certificates_for_themselves() {
-    let mut members: Vec<_> = cluster(2)
+async fn peer_auto_tls_generates_persistent_certificates() {
+    let mut members: Vec<_> = tls_cluster(2)
         .into_iter()
         .map(|member| member.with(&["--peer-auto-tls"]))
         .collect();
     start(&mut members);
     put(&members[0], "k").await;
-    let made = members[0].data_dir().join("fixtures/peer/cert.pem");
-    let before = std::fs::read(&made).expect("it was made");
+    let cert_path = members[0].data_dir().join("fixtures/peer/cert.pem");
+    let before = std::fs::read(&cert_path).expect("it was made");
     members[0].terminate();
     members[0].start();
     assert!(has(&members[0], "k", false).await);
-    assert_eq!(std::fs::read(&made).expect("it is there"), before);
+    assert_eq!(std::fs::read(&cert_path).expect("it is there"), before);
 }
 
 #[test]
-fn what_cannot_be_listened_to_is_refused() {
-    let mut member = cluster(1).remove(0);
+fn https_peer_url_without_a_certificate_fails_startup() {
+    let mut member = tls_cluster(1).remove(0);
     member.launch();
     let (status, log) = member.wait_exit();
     assert!(!status.success());

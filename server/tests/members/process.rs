@@ -10,7 +10,7 @@ use std::sync::{Arc, Condvar, Mutex};
 use std::time::{Duration, Instant};
 
 /// Longer than anything takes on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) struct Process {
     pub(crate) child: Child,
@@ -20,7 +20,7 @@ pub(crate) struct Process {
 #[derive(Default)]
 pub(crate) struct Log {
     lines: Mutex<(Vec<String>, bool)>,
-    grown: Condvar,
+    changed: Condvar,
 }
 
 /// The binary: this package's, or for tests of another one that which lies beside theirs.
@@ -28,8 +28,8 @@ pub(crate) fn quorate() -> Command {
     let binary = option_env!("CARGO_BIN_EXE_quorate").map_or_else(
         || {
             let test = std::env::current_exe().expect("this one runs");
-            let folder = test.ancestors().nth(2).expect("it lies in `deps`");
-            folder.join("quorate")
+            let directory = test.ancestors().nth(2).expect("it lies in `deps`");
+            directory.join("quorate")
         },
         PathBuf::from,
     );
@@ -59,41 +59,41 @@ impl Log {
     fn read(&self, stderr: impl std::io::BufRead) {
         for line in stderr.lines().map_while(Result::ok) {
             self.lines.lock().expect("no holder panics").0.push(line);
-            self.grown.notify_all();
+            self.changed.notify_all();
         }
         self.lines.lock().expect("no holder panics").1 = true;
-        self.grown.notify_all();
+        self.changed.notify_all();
     }
 
     /// Whether a line with `text` came before the process ended.
     pub(crate) fn wait_for(&self, text: &str) -> bool {
-        self.wait_until(|lines, ended| {
+        self.wait_until(|lines, closed| {
             if lines.iter().any(|line| line.contains(text)) {
                 Some(true)
             } else {
-                ended.then_some(false)
+                closed.then_some(false)
             }
         })
     }
 
     pub(crate) fn wait_for_end(&self) -> bool {
-        self.wait_until(|_, ended| ended.then_some(true))
+        self.wait_until(|_, closed| closed.then_some(true))
     }
 
-    fn wait_until(&self, decided: impl Fn(&[String], bool) -> Option<bool>) -> bool {
-        let deadline = Instant::now() + PATIENCE;
+    fn wait_until(&self, outcome: impl Fn(&[String], bool) -> Option<bool>) -> bool {
+        let deadline = Instant::now() + TIMEOUT;
         let mut lines = self.lines.lock().expect("no holder panics");
         loop {
-            if let Some(decided) = decided(&lines.0, lines.1) {
-                return decided;
+            if let Some(outcome) = outcome(&lines.0, lines.1) {
+                return outcome;
             }
-            let left = deadline.saturating_duration_since(Instant::now());
-            if left.is_zero() {
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            if remaining.is_zero() {
                 return false;
             }
             lines = self
-                .grown
-                .wait_timeout(lines, left)
+                .changed
+                .wait_timeout(lines, remaining)
                 .expect("no holder panics")
                 .0;
         }

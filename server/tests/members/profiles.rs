@@ -17,14 +17,16 @@ fn get(address: &str, path: &str) -> (String, Vec<u8>) {
         "GET {path} HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n\r\n"
     )
     .expect("the member reads");
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer).expect("the member answers");
-    let end = answer
+    let mut response = Vec::new();
+    stream
+        .read_to_end(&mut response)
+        .expect("the member answers");
+    let end = response
         .windows(4)
-        .position(|four| four == b"\r\n\r\n")
+        .position(|window| window == b"\r\n\r\n")
         .expect("an answer has a head");
-    let head = String::from_utf8(answer[..end].to_vec()).expect("a head is text");
-    (head, answer.split_off(end + 4))
+    let head = String::from_utf8(response[..end].to_vec()).expect("a head is text");
+    (head, response.split_off(end + 4))
 }
 
 /// What this test reads of a profile.
@@ -33,7 +35,7 @@ struct Profile {
     #[prost(message, repeated, tag = "2")]
     samples: Vec<Sample>,
     #[prost(string, repeated, tag = "6")]
-    texts: Vec<String>,
+    strings: Vec<String>,
     #[prost(int64, tag = "10")]
     duration_nanos: i64,
     #[prost(int64, tag = "12")]
@@ -49,18 +51,19 @@ struct Sample {
 }
 
 #[tokio::test]
-async fn a_profile_names_what_a_busy_member_does() {
+async fn cpu_profile_has_symbolized_stacks() {
     let mut member = Member::cluster(1).remove(0).with(&["--enable-pprof"]);
     member.start();
     member.wait_for_log("pprof is enabled");
     let address = member.client_address();
-    let asked = address.clone();
-    let mut profile =
-        tokio::task::spawn_blocking(move || get(&asked, "/debug/pprof/profile?seconds=1"));
+    let profile_address = address.clone();
+    let mut profile = tokio::task::spawn_blocking(move || {
+        get(&profile_address, "/debug/pprof/profile?seconds=1")
+    });
     let mut kv = member.kv().await;
     let (head, body) = loop {
         tokio::select! {
-            answer = &mut profile => break answer.expect("no assertion fails"),
+            response = &mut profile => break response.expect("no assertion fails"),
             put = kv.put(pb::PutRequest { key: Bytes::from_static(b"k"), ..Default::default() }) => {
                 put.expect("a member that is profiled serves");
             }
@@ -90,10 +93,10 @@ async fn a_profile_names_what_a_busy_member_does() {
         "no stack is deeper than three calls"
     );
     let names = profile
-        .texts
+        .strings
         .iter()
         .filter(|text| text.starts_with("quorate_"));
-    assert!(names.count() > 0, "{:?}", profile.texts);
+    assert!(names.count() > 0, "{:?}", profile.strings);
 
     // The next one can be had, and one at a time.
     let first = tokio::task::spawn_blocking({
@@ -113,7 +116,7 @@ async fn a_profile_names_what_a_busy_member_does() {
 }
 
 #[test]
-fn nothing_is_profiled_unless_that_is_asked_for() {
+fn pprof_is_disabled_by_default() {
     let member = Member::alone();
     for path in [
         "/debug/pprof/",

@@ -38,15 +38,17 @@ async fn checkpoint(member: &Member) {
         .unwrap();
 }
 
-async fn wait_for_maps(member: &Member, what: &str, holds: impl Fn(&str) -> bool) {
+async fn wait_for_maps(member: &Member, failure_message: &str, condition: impl Fn(&str) -> bool) {
     let path = format!("/proc/{}/maps", member.process_id());
     let mut polls = tokio::time::interval(Duration::from_millis(20));
     let wait = async {
-        while !holds(&std::fs::read_to_string(&path).unwrap()) {
+        while !condition(&std::fs::read_to_string(&path).unwrap()) {
             polls.tick().await;
         }
     };
-    tokio::time::timeout(TIMEOUT, wait).await.expect(what);
+    tokio::time::timeout(TIMEOUT, wait)
+        .await
+        .expect(failure_message);
 }
 
 /// Requests all values, and returns the response body unread.

@@ -11,12 +11,12 @@ const PUTS: usize = 100;
 const VALUE_BYTES: usize = 1_400_000;
 
 #[tokio::test]
-async fn a_follower_that_was_away_past_the_purge_gets_a_snapshot_even_if_it_is_killed_meanwhile() {
+async fn lagging_follower_installs_a_snapshot_despite_a_crash_during_transfer() {
     let mut members = Member::cluster(3);
     start(&mut members);
     let leader = leader(&members).await;
-    let away = (leader + 1) % 3;
-    members[away].kill();
+    let follower = (leader + 1) % 3;
+    members[follower].kill();
     let mut kv = members[leader].kv().await;
     let value = Bytes::from(vec![b'v'; VALUE_BYTES]);
     for number in 0..PUTS {
@@ -29,38 +29,38 @@ async fn a_follower_that_was_away_past_the_purge_gets_a_snapshot_even_if_it_is_k
     }
     members[leader].wait_for_log("purged WAL files");
 
-    members[away].launch();
-    members[away].wait_for_log("receiving database snapshot");
-    members[away].kill();
-    members[away].launch();
-    members[away].wait_for_log("installed a snapshot");
-    members[away].wait_ready();
+    members[follower].launch();
+    members[follower].wait_for_log("receiving database snapshot");
+    members[follower].kill();
+    members[follower].launch();
+    members[follower].wait_for_log("installed a snapshot");
+    members[follower].wait_ready();
     let last = format!("key{}", PUTS - 1);
-    assert!(has(&members[away], &last, false).await);
+    assert!(has(&members[follower], &last, false).await);
 
     // What it installed is there after the next crash, too, and nothing is left over.
-    members[away].kill();
-    members[away].start();
-    assert!(has(&members[away], &last, false).await);
+    members[follower].kill();
+    members[follower].start();
+    assert!(has(&members[follower], &last, false).await);
     let mut hashes = Vec::new();
     for member in &members {
         let request = pb::HashKvRequest { revision: 0 };
-        let answer = member.maintenance().await.hash_kv(request).await;
-        hashes.push(answer.expect("it can be hashed").into_inner().hash);
+        let response = member.maintenance().await.hash_kv(request).await;
+        hashes.push(response.expect("it can be hashed").into_inner().hash);
     }
     assert!(hashes.iter().all(|hash| *hash == hashes[0]), "{hashes:?}");
-    let directory = members[away].data_dir().join("member/snap");
+    let directory = members[follower].data_dir().join("member/snap");
     let names = std::fs::read_dir(directory).expect("it is there");
     let names: Vec<_> = names
         .map(|entry| entry.expect("readable").file_name().into_string())
         .map(|name| name.expect("ASCII"))
         .collect();
-    let is_arrival = |name: &String| name.starts_with("tmp") || name.ends_with(".snap.db");
-    assert!(!names.iter().any(is_arrival), "{names:?}");
+    let is_partial_snapshot = |name: &String| name.starts_with("tmp") || name.ends_with(".snap.db");
+    assert!(!names.iter().any(is_partial_snapshot), "{names:?}");
 }
 
 #[tokio::test]
-async fn a_client_that_goes_away_in_the_middle_of_a_backup_leaves_nothing_behind() {
+async fn abandoned_snapshot_stream_releases_its_resources() {
     let member = Member::alone();
     let mut kv = member.kv().await;
     for number in 0..24 {
@@ -90,8 +90,8 @@ async fn a_client_that_goes_away_in_the_middle_of_a_backup_leaves_nothing_behind
         bytes += message.blob.len();
     }
     assert!(bytes > 24 << 20);
-    let images = std::fs::read_dir(member.data_dir().join("member/snap"));
-    let mut names = images
+    let entries = std::fs::read_dir(member.data_dir().join("member/snap"));
+    let mut names = entries
         .expect("it is there")
         .map(|entry| entry.expect("listed").file_name());
     assert!(!names.any(|name| name.to_string_lossy().contains("db.tmp")));

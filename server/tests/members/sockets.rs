@@ -17,25 +17,28 @@ fn client(endpoint: &str) -> Client {
     Client::new(config).expect("it has an endpoint")
 }
 
-async fn put_and_get(to: &Client, from: &Client) {
+async fn put_and_get(writer: &Client, reader: &Client) {
     // A read waits for a leader; a write to one that has just died would be lost.
     let range = pb::RangeRequest {
         key: "k".into(),
         ..pb::RangeRequest::default()
     };
-    to.range(range.clone()).await.expect("there is a leader");
+    writer
+        .range(range.clone())
+        .await
+        .expect("there is a leader");
     let put = pb::PutRequest {
         key: "k".into(),
         value: "v".into(),
         ..pb::PutRequest::default()
     };
-    to.put(put).await.expect("it is written");
-    let answer = from.range(range).await.expect("it is read");
-    assert_eq!(&answer.kvs[0].value[..], b"v");
+    writer.put(put).await.expect("it is written");
+    let response = reader.range(range).await.expect("it is read");
+    assert_eq!(&response.kvs[0].value[..], b"v");
 }
 
 #[tokio::test]
-async fn members_and_clients_meet_on_unix_sockets() {
+async fn peers_and_clients_connect_over_unix_sockets() {
     let directory = tempfile::tempdir().expect("a directory");
     let socket = |name: &str| format!("unix://{}/{name}.sock", directory.path().display());
     let peers = [socket("peer0"), socket("peer1")];
@@ -73,7 +76,7 @@ async fn members_and_clients_meet_on_unix_sockets() {
 }
 
 #[tokio::test]
-async fn a_port_is_shared_only_by_those_who_ask_for_it() {
+async fn port_is_shared_only_with_socket_reuse_port() {
     let mut first = Member::cluster(1).remove(0).with(&["--socket-reuse-port"]);
     first.start();
     let shared = format!("http://{}", first.client_address());

@@ -2,32 +2,32 @@
 
 use std::net::Ipv4Addr;
 
-use quorate_net::srv::{Directory, Place};
+use quorate_net::srv::{SrvResolver, SrvTarget};
 use quorate_proto::etcdserverpb as pb;
 
-use crate::changes::put;
 use crate::cluster::{has, start};
+use crate::membership_changes::put;
 use crate::name_server::{Zone, in_own_network};
 use crate::support::Member;
 
 const SERVICE: &str = "_etcd-server._tcp.cluster.test.";
 
-fn place(host: &str, port: u16) -> Place {
+fn target(host: &str, port: u16) -> SrvTarget {
     let host = host.to_owned();
-    Place { host, port }
+    SrvTarget { host, port }
 }
 
 #[tokio::test]
-async fn places_come_in_the_order_of_their_priority_and_who_offers_nothing_is_named() {
+async fn srv_targets_are_sorted_by_priority_and_errors_name_the_query() {
     let zone = Zone::default()
         .service(SERVICE, 2, "b.test.", 2)
         .service(SERVICE, 1, "a.test.", 1)
         .host("nothing.test.", Ipv4Addr::LOCALHOST);
     let server = zone.serve("127.0.0.1:0");
-    let directory = Directory::at(server);
-    let found = directory.places("etcd-server", "cluster.test").await;
-    assert_eq!(found.unwrap(), [place("a.test.", 1), place("b.test.", 2)]);
-    let error = directory.places("etcd-server", "nowhere.test").await;
+    let resolver = SrvResolver::at(server);
+    let found = resolver.lookup("etcd-server", "cluster.test").await;
+    assert_eq!(found.unwrap(), [target("a.test.", 1), target("b.test.", 2)]);
+    let error = resolver.lookup("etcd-server", "nowhere.test").await;
     assert_eq!(
         error.unwrap_err().to_string(),
         format!("lookup _etcd-server._tcp.nowhere.test on {server}: no such host")
@@ -35,16 +35,19 @@ async fn places_come_in_the_order_of_their_priority_and_who_offers_nothing_is_na
 }
 
 /// DNS in place of a list of members.
-fn by_dns(member: Member) -> Member {
+fn with_srv_discovery(member: Member) -> Member {
     member.with(&["--initial-cluster", "", "--discovery-srv", "cluster.test"])
 }
 
 #[tokio::test]
-async fn members_found_a_cluster_that_dns_lists() {
-    if !in_own_network("srv::members_found_a_cluster_that_dns_lists") {
+async fn members_bootstrap_from_srv_records() {
+    if !in_own_network("srv::members_bootstrap_from_srv_records") {
         return;
     }
-    let mut members: Vec<_> = Member::cluster(3).into_iter().map(by_dns).collect();
+    let mut members: Vec<_> = Member::cluster(3)
+        .into_iter()
+        .map(with_srv_discovery)
+        .collect();
     let mut zone = Zone::default();
     for (number, member) in members.iter().enumerate() {
         let host = format!("m{number}.cluster.test.");
@@ -55,9 +58,9 @@ async fn members_found_a_cluster_that_dns_lists() {
             .host(&host, Ipv4Addr::LOCALHOST);
     }
     zone.serve("127.0.0.1:53");
-    let mut stranger = by_dns(Member::cluster(1).remove(0));
-    stranger.launch();
-    let (status, log) = stranger.wait_exit();
+    let mut outsider = with_srv_discovery(Member::cluster(1).remove(0));
+    outsider.launch();
+    let (status, log) = outsider.wait_exit();
     assert_eq!(status.code(), Some(1), "{log}");
     assert!(
         log.contains("cannot find local etcd member \\\"m0\\\" in SRV records"),

@@ -59,7 +59,7 @@ impl Member {
         let initial_cluster = all.join(",");
         let members = peer_urls.into_iter().enumerate();
         members
-            .map(|(number, peer_url)| Self::made(number, peer_url, &initial_cluster, "new"))
+            .map(|(number, peer_url)| Self::new(number, peer_url, &initial_cluster, "new"))
             .collect()
     }
 
@@ -71,14 +71,14 @@ impl Member {
             .map(|member| format!("{}={}", member.name, member.peer_url))
             .collect();
         all.push(format!("m{number}={peer_url}"));
-        Self::made(number, peer_url, &all.join(","), "existing")
+        Self::new(number, peer_url, &all.join(","), "existing")
     }
 
     /// A member of a new cluster whose members find each other by this token, with the help of a cluster that runs.
     pub(crate) fn discovering(service: &Self, number: usize, token: &str) -> Self {
         let peer_url = format!("http://127.0.0.1:{}", free_port());
         let endpoint = service.client_address();
-        Self::made(number, peer_url, "", "new").with(&[
+        Self::new(number, peer_url, "", "new").with(&[
             "--discovery-token",
             token,
             "--discovery-endpoints",
@@ -86,7 +86,7 @@ impl Member {
         ])
     }
 
-    fn made(number: usize, peer_url: String, initial_cluster: &str, state: &str) -> Self {
+    fn new(number: usize, peer_url: String, initial_cluster: &str, state: &str) -> Self {
         let client_port = free_port();
         let client_url = format!("http://127.0.0.1:{client_port}");
         let name = format!("m{number}");
@@ -210,8 +210,13 @@ impl Member {
     /// Waits for the end; also gives all that was logged.
     pub(crate) fn wait_exit(&mut self) -> (ExitStatus, String) {
         let mut process = self.process.take().expect("the member was started");
-        let over = process.log.wait_for_end();
-        assert!(over, "{} does not end:\n{}", self.name, process.log.text());
+        let exited = process.log.wait_for_end();
+        assert!(
+            exited,
+            "{} does not end:\n{}",
+            self.name,
+            process.log.text()
+        );
         (
             process.child.wait().expect("it is our child"),
             process.log.text(),

@@ -56,17 +56,20 @@ async fn leases_are_served_by_followers_too() {
         .expect("no error")
         .expect("an answer");
     assert_eq!((renewed.id, renewed.ttl), (9, 60));
-    let left = lease
+    let time_to_live = lease
         .lease_time_to_live(pb::LeaseTimeToLiveRequest { id: 9, keys: false })
         .await;
     assert_eq!(
-        left.expect("there is a leader").into_inner().granted_ttl,
+        time_to_live
+            .expect("there is a leader")
+            .into_inner()
+            .granted_ttl,
         60
     );
 }
 
 #[tokio::test]
-async fn two_of_three_go_on_and_the_third_catches_up() {
+async fn cluster_survives_a_leader_crash_and_the_old_leader_catches_up() {
     let mut members = Member::cluster(3);
     start(&mut members);
     members[0]
@@ -75,19 +78,19 @@ async fn two_of_three_go_on_and_the_third_catches_up() {
         .put(put("before".to_owned()))
         .await
         .expect("there is a quorum");
-    let gone = leader(&members).await;
-    members[gone].kill();
-    let other = (gone + 1) % 3;
+    let old_leader = leader(&members).await;
+    members[old_leader].kill();
+    let other = (old_leader + 1) % 3;
     // The first tries may meet the old leader's absence: etcd's clients see the same.
     let mut kv = members[other].kv().await;
     while kv.put(put("between".to_owned())).await.is_err() {}
-    members[gone].start();
-    assert!(has(&members[gone], "before", false).await);
-    assert!(has(&members[gone], "between", false).await);
+    members[old_leader].start();
+    assert!(has(&members[old_leader], "before", false).await);
+    assert!(has(&members[old_leader], "between", false).await);
 }
 
 #[tokio::test]
-async fn a_member_that_lost_its_data_does_not_begin_anew() {
+async fn member_that_lost_its_data_does_not_bootstrap_again() {
     let mut members = Member::cluster(3);
     start(&mut members);
     members[2].kill();
@@ -99,10 +102,10 @@ async fn a_member_that_lost_its_data_does_not_begin_anew() {
 }
 
 #[test]
-fn members_that_are_told_so_do_not_hurry_their_first_election() {
+fn initial_election_tick_advance_can_be_disabled() {
     let members = Member::cluster(3).into_iter();
-    let patient = ["--initial-election-tick-advance=false"];
-    let mut members: Vec<_> = members.map(|member| member.with(&patient)).collect();
+    let flags = ["--initial-election-tick-advance=false"];
+    let mut members: Vec<_> = members.map(|member| member.with(&flags)).collect();
     start(&mut members);
     for member in &members {
         member.wait_for_log("skipping initial election tick advance");

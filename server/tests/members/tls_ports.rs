@@ -5,16 +5,16 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use crate::authority::Authority;
-use crate::client_security::secure;
+use crate::client_security::tls_member;
 use crate::support::{Member, free_port};
 
 /// A member whose listeners are apart and all for TLS, and the addresses of those for clients: gRPC, pages, metrics.
-fn apart(authority: &Authority, flags: &[&str]) -> (Member, [String; 3]) {
+fn with_separate_listeners(ca: &Authority, flags: &[&str]) -> (Member, [String; 3]) {
     let addresses = [(); 2].map(|()| format!("127.0.0.1:{}", free_port()));
     let [http, metrics] = addresses
         .each_ref()
         .map(|address| format!("https://{address}"));
-    let member = secure(authority, flags);
+    let member = tls_member(ca, flags);
     let member = member.with(&[
         "--listen-client-http-urls",
         &http,
@@ -27,9 +27,9 @@ fn apart(authority: &Authority, flags: &[&str]) -> (Member, [String; 3]) {
 }
 
 #[tokio::test]
-async fn a_handshake_that_is_not_finished_has_an_end() {
-    let authority = Authority::new();
-    let (mut member, addresses) = apart(&authority, &[]);
+async fn stalled_handshake_times_out_on_every_port() {
+    let ca = Authority::new();
+    let (mut member, addresses) = with_separate_listeners(&ca, &[]);
     let peers = format!("127.0.0.1:{}", free_port());
     let url = format!("https://{peers}");
     let all = format!("{}={url}", member.name);
@@ -41,51 +41,51 @@ async fn a_handshake_that_is_not_finished_has_an_end() {
         "--initial-cluster",
         &all,
         "--peer-cert-file",
-        &authority.path("server.pem"),
+        &ca.path("server.pem"),
         "--peer-key-file",
-        &authority.path("server.key"),
+        &ca.path("server.key"),
     ]);
     member.start();
-    let mut begun = Vec::new();
+    let mut stalled = Vec::new();
     for address in addresses.iter().chain([&peers]) {
         // Nothing, and the begin of a record that never comes.
-        for said in [&[][..], &[22, 3, 1, 2, 0, 1]] {
+        for prefix in [&[][..], &[22, 3, 1, 2, 0, 1]] {
             let mut stream = TcpStream::connect(address).await.expect("it listens");
-            stream.write_all(said).await.expect("it is open");
-            begun.push(stream);
+            stream.write_all(prefix).await.expect("it is open");
+            stalled.push(stream);
         }
     }
-    for stream in &mut begun {
+    for stream in &mut stalled {
         let read = stream.read(&mut [0]).await;
         assert!(matches!(read, Ok(0) | Err(_)), "{read:?}");
     }
 }
 
 #[tokio::test]
-async fn a_revocation_holds_on_every_port_for_clients() {
-    let authority = Authority::new();
-    authority.revoke(&[4711]);
+async fn revocation_applies_to_every_client_port() {
+    let ca = Authority::new();
+    ca.revoke(&[4711]);
     let flags = [
         "--client-cert-auth",
         "--trusted-ca-file",
-        &authority.certificate(),
+        &ca.certificate(),
         "--client-crl-file",
-        &authority.path("crl.der"),
+        &ca.path("crl.der"),
     ];
-    let (mut member, addresses) = apart(&authority, &flags);
+    let (mut member, addresses) = with_separate_listeners(&ca, &flags);
     member.start();
-    authority.issue_numbered("alice", "alice", 4712);
-    authority.issue_numbered("mallory", "mallory", 4711);
+    ca.issue_numbered("alice", "alice", 4712);
+    ca.issue_numbered("mallory", "mallory", 4711);
     for address in &addresses {
-        for (name, is_let_in) in [("alice", true), ("mallory", false)] {
+        for (name, is_accepted) in [("alice", true), ("mallory", false)] {
             let info = TlsInfo {
-                trusted_ca_file: authority.certificate(),
-                cert_file: authority.path(&format!("{name}.pem")),
-                key_file: authority.path(&format!("{name}.key")),
+                trusted_ca_file: ca.certificate(),
+                cert_file: ca.path(&format!("{name}.pem")),
+                key_file: ca.path(&format!("{name}.key")),
                 ..TlsInfo::default()
             };
             let tls = ClientTls::new(&info).expect("the files are there");
-            let asked = async {
+            let result = async {
                 let stream = TcpStream::connect(address).await?;
                 let mut stream = tls.connect("127.0.0.1", stream).await?;
                 let request = b"GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n";
@@ -93,8 +93,12 @@ async fn a_revocation_holds_on_every_port_for_clients() {
                 // With TLS 1.3 a client learns by reading that it was refused.
                 stream.read_u8().await
             };
-            let asked = asked.await;
-            assert_eq!(asked.is_ok(), is_let_in, "{name} at {address}: {asked:?}");
+            let result = result.await;
+            assert_eq!(
+                result.is_ok(),
+                is_accepted,
+                "{name} at {address}: {result:?}"
+            );
         }
     }
 }

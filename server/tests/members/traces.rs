@@ -23,8 +23,8 @@ use crate::support::Member;
 /// Keeps what it is sent.
 #[derive(Clone, Default)]
 struct Collector {
-    kept: Arc<Mutex<Vec<ExportTraceServiceRequest>>>,
-    grown: Arc<Notify>,
+    exports: Arc<Mutex<Vec<ExportTraceServiceRequest>>>,
+    exported: Arc<Notify>,
 }
 
 #[tonic::async_trait]
@@ -33,9 +33,9 @@ impl TraceService for Collector {
         &self,
         request: Request<ExportTraceServiceRequest>,
     ) -> Result<Response<ExportTraceServiceResponse>, Status> {
-        let mut kept = self.kept.lock().expect("no holder panics");
-        kept.push(request.into_inner());
-        self.grown.notify_one();
+        let mut exports = self.exports.lock().expect("no holder panics");
+        exports.push(request.into_inner());
+        self.exported.notify_one();
         Ok(Response::new(ExportTraceServiceResponse::default()))
     }
 }
@@ -56,51 +56,51 @@ impl Collector {
 
     /// All spans, by name and in the order of their end.
     fn spans(&self) -> Vec<Span> {
-        let kept = self.kept.lock().expect("no holder panics");
-        let scopes = kept.iter().flat_map(|request| &request.resource_spans);
+        let exports = self.exports.lock().expect("no holder panics");
+        let scopes = exports.iter().flat_map(|request| &request.resource_spans);
         let scopes = scopes.flat_map(|resource| &resource.scope_spans);
         scopes.flat_map(|scope| scope.spans.clone()).collect()
     }
 
     /// Waits until so many spans of calls have come.
     async fn wait_for(&self, count: usize) {
-        while self.calls().len() < count {
-            self.grown.notified().await;
+        while self.rpc_spans().len() < count {
+            self.exported.notified().await;
         }
     }
 
     /// The spans of calls themselves.
-    fn calls(&self) -> Vec<Span> {
-        let is_call = |span: &Span| span.name.contains('/');
-        self.spans().into_iter().filter(is_call).collect()
+    fn rpc_spans(&self) -> Vec<Span> {
+        let is_rpc = |span: &Span| span.name.contains('/');
+        self.spans().into_iter().filter(is_rpc).collect()
     }
 
     /// What the member says of itself.
     fn resource(&self) -> Vec<(String, String)> {
-        let kept = self.kept.lock().expect("no holder panics");
-        let resource = kept[0].resource_spans[0].resource.clone();
-        texts(&resource.expect("it is said").attributes)
+        let exports = self.exports.lock().expect("no holder panics");
+        let resource = exports[0].resource_spans[0].resource.clone();
+        sorted_attributes(&resource.expect("it is said").attributes)
     }
 }
 
-fn texts(attributes: &[KeyValue]) -> Vec<(String, String)> {
-    let mut texts: Vec<_> = attributes
+fn sorted_attributes(attributes: &[KeyValue]) -> Vec<(String, String)> {
+    let mut pairs: Vec<_> = attributes
         .iter()
         .map(|attribute| {
             let value = attribute.value.clone().and_then(|value| value.value);
             match value {
                 Some(Value::StringValue(text)) => (attribute.key.clone(), text),
                 Some(Value::IntValue(number)) => (attribute.key.clone(), number.to_string()),
-                Some(Value::BoolValue(whether)) => (attribute.key.clone(), whether.to_string()),
+                Some(Value::BoolValue(flag)) => (attribute.key.clone(), flag.to_string()),
                 other => panic!("{}: {other:?}", attribute.key),
             }
         })
         .collect();
-    texts.sort();
-    texts
+    pairs.sort();
+    pairs
 }
 
-fn traced(address: &str, rate: &str) -> Member {
+fn traced_member(address: &str, rate: &str) -> Member {
     let mut member = Member::cluster(1).remove(0).with(&[
         "--enable-distributed-tracing",
         "--distributed-tracing-address",
@@ -116,8 +116,8 @@ fn traced(address: &str, rate: &str) -> Member {
     member
 }
 
-const TRACE: &str = "0af7651916cd43dd8448eb211c80319c";
-const CALLER: &str = "b7ad6b7169203331";
+const TRACE_ID: &str = "0af7651916cd43dd8448eb211c80319c";
+const PARENT_SPAN_ID: &str = "b7ad6b7169203331";
 
 /// A put whose caller is traced, is not, or says nothing.
 async fn put(member: &Member, sampled: Option<bool>) {
@@ -126,7 +126,7 @@ async fn put(member: &Member, sampled: Option<bool>) {
         ..Default::default()
     });
     if let Some(sampled) = sampled {
-        let parent = format!("00-{TRACE}-{CALLER}-0{}", u8::from(sampled));
+        let parent = format!("00-{TRACE_ID}-{PARENT_SPAN_ID}-0{}", u8::from(sampled));
         let parent = parent.parse().expect("it is ASCII");
         request.metadata_mut().insert("traceparent", parent);
     }
@@ -138,15 +138,15 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 #[tokio::test]
-async fn without_a_rate_only_the_callers_decide_and_their_context_goes_on() {
+async fn zero_sampling_rate_traces_only_sampled_callers_and_propagates_context() {
     let (collector, address) = Collector::start().await;
-    let mut member = traced(&address, "0");
+    let mut member = traced_member(&address, "0");
     put(&member, None).await;
     put(&member, Some(false)).await;
     put(&member, Some(true)).await;
     // What waits is sent before the end.
-    let ended = tokio::task::spawn_blocking(move || member.terminate()).await;
-    assert!(ended.expect("no assertion fails").success());
+    let exit_status = tokio::task::spawn_blocking(move || member.terminate()).await;
+    assert!(exit_status.expect("no assertion fails").success());
     let spans = collector.spans();
     let [inner, span] = &spans[..] else {
         panic!("{spans:?}")
@@ -154,43 +154,46 @@ async fn without_a_rate_only_the_callers_decide_and_their_context_goes_on() {
     assert_eq!(inner.name, "put");
     assert_eq!(inner.trace_id, span.trace_id);
     assert_eq!(inner.parent_span_id, span.span_id);
-    assert_eq!(texts(&inner.attributes), [("key".into(), "k".into())]);
+    assert_eq!(
+        sorted_attributes(&inner.attributes),
+        [("key".into(), "k".into())]
+    );
     assert_eq!(span.name, "etcdserverpb.KV/Put");
     assert_eq!(span.kind, 2, "of a server");
     assert_eq!(
         (hex(&span.trace_id), hex(&span.parent_span_id)),
-        (TRACE.to_owned(), CALLER.to_owned())
+        (TRACE_ID.to_owned(), PARENT_SPAN_ID.to_owned())
     );
     assert!(span.end_time_unix_nano > span.start_time_unix_nano);
-    let fact = |key: &str, value: &str| (key.to_owned(), value.to_owned());
+    let attribute = |key: &str, value: &str| (key.to_owned(), value.to_owned());
     assert_eq!(
-        texts(&span.attributes),
+        sorted_attributes(&span.attributes),
         [
-            fact("rpc.method", "etcdserverpb.KV/Put"),
-            fact("rpc.response.status_code", "OK"),
-            fact("rpc.system.name", "grpc"),
+            attribute("rpc.method", "etcdserverpb.KV/Put"),
+            attribute("rpc.response.status_code", "OK"),
+            attribute("rpc.system.name", "grpc"),
         ]
     );
     assert_eq!(
         collector.resource(),
         [
-            fact("service.instance.id", "a"),
-            fact("service.name", "store")
+            attribute("service.instance.id", "a"),
+            attribute("service.name", "store")
         ]
     );
 }
 
 #[tokio::test]
-async fn a_rate_traces_whose_callers_say_nothing_and_each_span_has_its_code() {
+async fn sampling_rate_applies_without_a_parent_and_spans_carry_the_status_code() {
     let (collector, address) = Collector::start().await;
-    let mut member = traced(&address, "1000000");
+    let mut member = traced_member(&address, "1000000");
     put(&member, None).await;
     put(&member, Some(false)).await;
     let revoke = pb::LeaseRevokeRequest { id: 7 };
-    let refused = member.lease().await.lease_revoke(revoke).await;
-    refused.expect_err("there is no such lease");
+    let rejected = member.lease().await.lease_revoke(revoke).await;
+    rejected.expect_err("there is no such lease");
     // A stream that its client leaves was cancelled.
-    let (asking, requests) = tokio::sync::mpsc::channel(1);
+    let (sender, requests) = tokio::sync::mpsc::channel(1);
     let create = pb::WatchCreateRequest {
         key: Bytes::from_static(b"k"),
         ..Default::default()
@@ -198,7 +201,7 @@ async fn a_rate_traces_whose_callers_say_nothing_and_each_span_has_its_code() {
     let create = pb::WatchRequest {
         request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)),
     };
-    asking.send(create).await.expect("there is room");
+    sender.send(create).await.expect("there is room");
     let requests = tokio_stream::wrappers::ReceiverStream::new(requests);
     let mut events = member
         .watch()
@@ -208,26 +211,26 @@ async fn a_rate_traces_whose_callers_say_nothing_and_each_span_has_its_code() {
         .expect("it is legal")
         .into_inner();
     events.message().await.expect("it is created");
-    drop((asking, events));
+    drop((sender, events));
     collector.wait_for(3).await;
-    let ended = tokio::task::spawn_blocking(move || member.terminate()).await;
-    assert!(ended.expect("no assertion fails").success());
+    let exit_status = tokio::task::spawn_blocking(move || member.terminate()).await;
+    assert!(exit_status.expect("no assertion fails").success());
 
-    let mut seen: Vec<_> = collector
-        .calls()
+    let mut actual: Vec<_> = collector
+        .rpc_spans()
         .iter()
         .map(|span| {
-            let codes = texts(&span.attributes);
+            let codes = sorted_attributes(&span.attributes);
             let code = codes
                 .iter()
                 .find(|(key, _)| key == "rpc.response.status_code");
             (span.name.clone(), code.expect("each has one").1.clone())
         })
         .collect();
-    seen.sort();
+    actual.sort();
     let call = |name: &str, code: &str| (name.to_owned(), code.to_owned());
     assert_eq!(
-        seen,
+        actual,
         [
             call("etcdserverpb.KV/Put", "OK"),
             call("etcdserverpb.Lease/LeaseRevoke", "NOT_FOUND"),
@@ -237,9 +240,9 @@ async fn a_rate_traces_whose_callers_say_nothing_and_each_span_has_its_code() {
 }
 
 #[tokio::test]
-async fn what_a_call_does_with_data_has_a_span_with_etcds_facts() {
+async fn data_operations_have_spans_with_etcd_attributes() {
     let (collector, address) = Collector::start().await;
-    let mut member = traced(&address, "1000000");
+    let mut member = traced_member(&address, "1000000");
     let put = |key: &'static str, lease: i64| pb::PutRequest {
         key: Bytes::from_static(key.as_bytes()),
         lease,
@@ -249,11 +252,11 @@ async fn what_a_call_does_with_data_has_a_span_with_etcds_facts() {
     let grant = pb::LeaseGrantRequest { ttl: 60, id: 0 };
     let id = lease.lease_grant(grant).await.expect("it is legal");
     let id = id.into_inner().id;
-    let (asking, asked) = tokio::sync::mpsc::channel(1);
+    let (sender, requests) = tokio::sync::mpsc::channel(1);
     let renewal = pb::LeaseKeepAliveRequest { id };
-    asking.send(renewal).await.expect("there is room");
-    let asked = tokio_stream::wrappers::ReceiverStream::new(asked);
-    let renewals = lease.lease_keep_alive(asked).await.expect("it is legal");
+    sender.send(renewal).await.expect("there is room");
+    let requests = tokio_stream::wrappers::ReceiverStream::new(requests);
+    let renewals = lease.lease_keep_alive(requests).await.expect("it is legal");
     let renewed = renewals.into_inner().message().await;
     renewed.expect("nothing fails").expect("it is renewed");
     let mut kv = member.kv().await;
@@ -275,29 +278,31 @@ async fn what_a_call_does_with_data_has_a_span_with_etcds_facts() {
         ..Default::default()
     };
     kv.range(range.clone()).await.expect("it is legal");
-    let mut pieces = kv
+    let mut chunks = kv
         .range_stream(range)
         .await
         .expect("it is legal")
         .into_inner();
-    while pieces.message().await.expect("nothing fails").is_some() {}
-    drop((asking, pieces));
+    while chunks.message().await.expect("nothing fails").is_some() {}
+    drop((sender, chunks));
     collector.wait_for(5).await;
-    let ended = tokio::task::spawn_blocking(move || member.terminate()).await;
-    assert!(ended.expect("no assertion fails").success());
+    let exit_status = tokio::task::spawn_blocking(move || member.terminate()).await;
+    assert!(exit_status.expect("no assertion fails").success());
 
     let spans = collector.spans();
     let inner = spans.iter().filter(|span| !span.name.contains('/'));
-    let mut seen: Vec<_> = inner
+    let mut actual: Vec<_> = inner
         .map(|span| {
-            let facts = texts(&span.attributes).into_iter();
-            let facts: Vec<_> = facts.map(|(key, value)| format!("{key}={value}")).collect();
-            format!("{} {}", span.name, facts.join(" "))
+            let attributes = sorted_attributes(&span.attributes).into_iter();
+            let attributes: Vec<_> = attributes
+                .map(|(key, value)| format!("{key}={value}"))
+                .collect();
+            format!("{} {}", span.name, attributes.join(" "))
         })
         .collect();
-    seen.sort();
+    actual.sort();
     assert_eq!(
-        seen,
+        actual,
         [
             format!("lease_grant id={id} ttl=60"),
             format!("lease_renew id={id}"),
@@ -312,12 +317,12 @@ async fn what_a_call_does_with_data_has_a_span_with_etcds_facts() {
 }
 
 #[tokio::test]
-async fn without_a_collector_a_member_serves_and_ends_all_the_same() {
+async fn unreachable_collector_does_not_block_requests_or_shutdown() {
     let address = format!("127.0.0.1:{}", crate::support::free_port());
-    let mut member = traced(&address, "1000000");
+    let mut member = traced_member(&address, "1000000");
     for _ in 0..20 {
         put(&member, None).await;
     }
-    let ended = tokio::task::spawn_blocking(move || member.terminate()).await;
-    assert!(ended.expect("no assertion fails").success());
+    let exit_status = tokio::task::spawn_blocking(move || member.terminate()).await;
+    assert!(exit_status.expect("no assertion fails").success());
 }

@@ -1,5 +1,6 @@
 //! What clients asked and what they were told, with the times of both.
 
+pub use crate::compat::history::*;
 use quorate_core::boundary::Response;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::v3lockpb;
@@ -63,7 +64,7 @@ impl Request {
 
 /// What a call was told.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Answer {
+pub enum CallResponse {
     /// Of a put.
     Put(pb::PutResponse),
     /// Of a deletion.
@@ -86,7 +87,7 @@ pub enum Answer {
     Unlock(v3lockpb::UnlockResponse),
 }
 
-impl Answer {
+impl CallResponse {
     /// The header, which all but renewals have.
     pub fn header(&self) -> Option<&pb::ResponseHeader> {
         match self {
@@ -104,7 +105,7 @@ impl Answer {
     }
 
     /// What the log's entry came to, if the call has one.
-    pub fn response(self) -> Option<Response> {
+    pub fn into_applied_response(self) -> Option<Response> {
         Some(match self {
             Self::Put(response) => Response::Put(response),
             Self::Delete(response) => Response::DeleteRange(response),
@@ -126,7 +127,7 @@ impl Answer {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Outcome {
     /// With an answer.
-    Answered(Answer),
+    Answered(CallResponse),
     /// No server was asked.
     NotSent,
     /// Refused, by the server's own words.
@@ -137,7 +138,7 @@ pub enum Outcome {
 
 /// One watcher, over all its streams.
 #[derive(Clone, Debug)]
-pub struct Watched {
+pub struct WatchHistory {
     /// The client that watches.
     pub client: u64,
     /// What it asked for at first.
@@ -154,5 +155,5 @@ pub struct History {
     /// Calls, in the order of their ends.
     pub calls: Vec<Call>,
     /// Watchers.
-    pub watches: Vec<Watched>,
+    pub watches: Vec<WatchHistory>,
 }

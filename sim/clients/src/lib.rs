@@ -8,15 +8,17 @@
 //! ```
 #![forbid(unsafe_code)]
 
-pub mod appended;
-pub mod callers;
-pub mod crowd;
-pub mod cut;
-pub mod ending;
+pub mod black_box;
+pub mod checker;
+mod compat;
+pub mod convergence;
 pub mod history;
-pub mod judge;
-pub mod outside;
+pub mod kv_clients;
+pub mod lease_clients;
+pub mod member_log;
+pub mod partition;
 pub mod plan;
-pub mod tenants;
+pub mod recorder;
 pub mod watchers;
-pub mod witness;
+pub mod workload;
+pub use self::compat::root::*;

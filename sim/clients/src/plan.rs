@@ -6,28 +6,29 @@
 
 use std::time::Duration;
 
+pub use crate::compat::plan::*;
 use quorate_sim::plan::{Fault, Field, Subject, Target, Term, Trigger};
 use quorate_sim::random::Stream;
 
 /// The plan of a run.
 #[derive(Debug, Default)]
-pub struct Plan {
+pub struct FaultSchedule {
     faults: Vec<Fault>,
-    states: Vec<State>,
+    states: Vec<FaultState>,
 }
 
 /// How a fault stands.
 #[derive(Clone, Copy, Debug, Default)]
-struct State {
+struct FaultState {
     /// When it began, counted from the beginning of the run.
-    begun: Option<Duration>,
-    is_over: bool,
+    started_at: Option<Duration>,
+    has_ended: bool,
     /// The members that it hit.
     target: Option<usize>,
 }
 
 /// What is seen of the cluster. Members are numbered by their place, from 0.
-pub trait Sight {
+pub trait ClusterView {
     /// A number that the cluster shows.
     fn of_cluster(&self, field: Field) -> Option<i64>;
     /// A number that a member shows.
@@ -38,9 +39,9 @@ pub trait Sight {
 
 /// Nothing is seen.
 #[derive(Debug)]
-pub struct Blind;
+pub struct EmptyView;
 
-impl Sight for Blind {
+impl ClusterView for EmptyView {
     fn of_cluster(&self, _: Field) -> Option<i64> {
         None
     }
@@ -54,10 +55,10 @@ impl Sight for Blind {
     }
 }
 
-impl Plan {
+impl FaultSchedule {
     /// A plan of which nothing has begun.
     pub fn new(faults: Vec<Fault>) -> Self {
-        let states = vec![State::default(); faults.len()];
+        let states = vec![FaultState::default(); faults.len()];
         Self { faults, states }
     }
 
@@ -67,116 +68,118 @@ impl Plan {
     }
 
     /// A fault that is due.
-    pub fn due(&self, now: Duration, sight: &dyn Sight) -> Option<usize> {
+    pub fn next_to_start(&self, now: Duration, view: &dyn ClusterView) -> Option<usize> {
         (0..self.faults.len()).find(|number| {
             let from = &self.faults[*number].from;
-            self.states[*number].begun.is_none() && self.has_come(from, now, now, sight)
+            self.states[*number].started_at.is_none() && self.has_fired(from, now, now, view)
         })
     }
 
     /// A fault that has begun and must end now.
-    pub fn ending(&self, now: Duration, sight: &dyn Sight) -> Option<usize> {
+    pub fn next_to_end(&self, now: Duration, view: &dyn ClusterView) -> Option<usize> {
         (0..self.faults.len()).find(|number| {
             let state = &self.states[*number];
             let until = &self.faults[*number].until;
-            state.begun.is_some_and(|begun| {
-                !state.is_over && self.has_come(until, now.saturating_sub(begun), now, sight)
+            state.started_at.is_some_and(|started| {
+                !state.has_ended && self.has_fired(until, now.saturating_sub(started), now, view)
             })
         })
     }
 
     /// A fault has begun.
     pub fn begin(&mut self, number: usize, now: Duration, target: usize) {
-        self.states[number] = State {
-            begun: Some(now),
-            is_over: false,
+        self.states[number] = FaultState {
+            started_at: Some(now),
+            has_ended: false,
             target: Some(target),
         };
     }
 
     /// Faults that have begun and are not over.
-    pub fn ongoing(&self) -> Vec<usize> {
-        let goes_on = |state: &State| state.begun.is_some() && !state.is_over;
+    pub fn active(&self) -> Vec<usize> {
+        let is_active = |state: &FaultState| state.started_at.is_some() && !state.has_ended;
         let all = 0..self.states.len();
-        all.filter(|number| goes_on(&self.states[*number]))
+        all.filter(|number| is_active(&self.states[*number]))
             .collect()
     }
 
     /// A fault is over.
     pub fn end(&mut self, number: usize) {
-        self.states[number].is_over = true;
+        self.states[number].has_ended = true;
     }
 
     /// The members that a fault has hit.
-    pub fn hit(&self, number: usize) -> Option<usize> {
+    pub fn target_of(&self, number: usize) -> Option<usize> {
         self.states[number].target
     }
 
     /// The members that a fault hits if it begins now.
-    pub fn target(
+    pub fn choose_target(
         &self,
         number: usize,
         members: usize,
         leader: Option<usize>,
-        draw: &mut Stream,
+        rng: &mut Stream,
     ) -> usize {
-        let mut other_than = |one: Option<usize>| {
-            let others: Vec<_> = (0..members).filter(|other| Some(*other) != one).collect();
+        let mut other_than = |excluded: Option<usize>| {
+            let others: Vec<_> = (0..members)
+                .filter(|other| Some(*other) != excluded)
+                .collect();
             match others.is_empty() {
                 true => 0,
-                false => *draw.pick(&others),
+                false => *rng.pick(&others),
             }
         };
-        let hit = |fault: usize| self.hit(fault);
+        let target_of = |fault: usize| self.target_of(fault);
         match self.faults[number].target {
             Target::Leader => leader.unwrap_or_else(|| other_than(None)),
             Target::Follower => other_than(leader),
             Target::Member(number) => (number as usize - 1).min(members - 1),
-            Target::SameAs(fault) => hit(fault).unwrap_or_else(|| other_than(None)),
-            Target::NotSameAs(fault) => other_than(hit(fault)),
+            Target::SameAs(fault) => target_of(fault).unwrap_or_else(|| other_than(None)),
+            Target::NotSameAs(fault) => other_than(target_of(fault)),
             Target::Any => other_than(None),
         }
     }
 
     /// Whether a moment has come, `passed` being counted as the trigger counts.
-    fn has_come(
+    fn has_fired(
         &self,
         trigger: &Trigger,
-        passed: Duration,
+        elapsed: Duration,
         now: Duration,
-        sight: &dyn Sight,
+        view: &dyn ClusterView,
     ) -> bool {
-        let is_latest = passed >= Duration::from_nanos(trigger.latest_ns());
+        let is_past_deadline = elapsed >= Duration::from_nanos(trigger.latest_ns());
         let Trigger::When { predicate, .. } = trigger else {
-            return is_latest;
+            return is_past_deadline;
         };
-        is_latest || predicate.holds(|term| self.value(term, now, sight))
+        is_past_deadline || predicate.holds(|term| self.value(term, now, view))
     }
 
-    fn value(&self, term: Term, now: Duration, sight: &dyn Sight) -> Option<i64> {
+    fn value(&self, term: Term, now: Duration, view: &dyn ClusterView) -> Option<i64> {
         let Some((subject, field)) = term.shown else {
             return Some(term.plus);
         };
-        let shown = match (subject, field) {
+        let observed = match (subject, field) {
             (Subject::TargetOf(fault), Field::Begun) => {
-                i64::from(self.states[fault].begun.is_some())
+                i64::from(self.states[fault].started_at.is_some())
             }
-            (Subject::TargetOf(fault), Field::Over) => i64::from(self.is_over(fault, now)),
-            (Subject::TargetOf(fault), _) => sight.of_member(self.states[fault].target?, field)?,
-            (Subject::Member(number), _) => sight.of_member(number as usize - 1, field)?,
-            (Subject::Leader, _) => sight.of_member(sight.leader()?, field)?,
-            (Subject::Cluster, _) => sight.of_cluster(field)?,
+            (Subject::TargetOf(fault), Field::Over) => i64::from(self.has_ended(fault, now)),
+            (Subject::TargetOf(fault), _) => view.of_member(self.states[fault].target?, field)?,
+            (Subject::Member(number), _) => view.of_member(number as usize - 1, field)?,
+            (Subject::Leader, _) => view.of_member(view.leader()?, field)?,
+            (Subject::Cluster, _) => view.of_cluster(field)?,
         };
-        Some(shown + term.plus)
+        Some(observed + term.plus)
     }
 
-    fn is_over(&self, fault: usize, now: Duration) -> bool {
+    fn has_ended(&self, fault: usize, now: Duration) -> bool {
         let state = &self.states[fault];
-        let has_passed = |begun: Duration| match self.faults[fault].until {
-            Trigger::At(length_ns) => now >= begun + Duration::from_nanos(length_ns),
+        let has_elapsed = |started: Duration| match self.faults[fault].until {
+            Trigger::At(length_ns) => now >= started + Duration::from_nanos(length_ns),
             Trigger::When { .. } => false,
         };
-        state.is_over || state.begun.is_some_and(has_passed)
+        state.has_ended || state.started_at.is_some_and(has_elapsed)
     }
 }
 
@@ -186,9 +189,9 @@ mod tests {
 
     use super::*;
 
-    struct Leader(i64);
+    struct LeaderView(i64);
 
-    impl Sight for Leader {
+    impl ClusterView for LeaderView {
         fn of_cluster(&self, _: Field) -> Option<i64> {
             None
         }
@@ -203,25 +206,28 @@ mod tests {
     }
 
     #[test]
-    fn faults_begin_and_end_at_their_time_or_when_something_holds() {
+    fn faults_start_and_end_on_time_or_on_condition() {
         let text = "format = 1\nname = \"p\"\n[[load]]\nkind = \"put\"\n\
             [[fault]]\nid = \"cut\"\ndo = \"partition\"\nnode = \"leader\"\nfrom = \"1s\"\n\
             until = { when = \"leader.committed > 20\", at_most = \"5s\" }\n\
             [[fault]]\ndo = \"crash\"\nnode = \"cut.target\"\nfrom = { when = \"cut.over\" }\nfor = \"1s\"\n";
         let scenario = Scenario::parse("p.toml", text).unwrap();
-        let mut plan = Plan::new(scenario.options(1).plan);
+        let mut plan = FaultSchedule::new(scenario.options(1).plan);
         let second = Duration::from_secs;
-        assert_eq!(plan.due(Duration::from_millis(999), &Blind), None);
-        assert_eq!(plan.due(second(1), &Blind), Some(0));
-        let draw = &mut Stream::new(1, quorate_sim::random::Purpose::Faults, 0);
-        assert_eq!(plan.target(0, 3, Some(2), draw), 2);
+        assert_eq!(
+            plan.next_to_start(Duration::from_millis(999), &EmptyView),
+            None
+        );
+        assert_eq!(plan.next_to_start(second(1), &EmptyView), Some(0));
+        let rng = &mut Stream::new(1, quorate_sim::random::Purpose::Faults, 0);
+        assert_eq!(plan.choose_target(0, 3, Some(2), rng), 2);
         plan.begin(0, second(1), 2);
-        assert_eq!(plan.due(second(3), &Leader(20)), None);
-        assert_eq!(plan.ending(second(3), &Leader(20)), None);
-        assert_eq!(plan.ending(second(3), &Leader(21)), Some(0));
-        assert_eq!(plan.ending(second(6), &Blind), Some(0), "at most");
+        assert_eq!(plan.next_to_start(second(3), &LeaderView(20)), None);
+        assert_eq!(plan.next_to_end(second(3), &LeaderView(20)), None);
+        assert_eq!(plan.next_to_end(second(3), &LeaderView(21)), Some(0));
+        assert_eq!(plan.next_to_end(second(6), &EmptyView), Some(0), "at most");
         plan.end(0);
-        assert_eq!(plan.due(second(3), &Blind), Some(1));
-        assert_eq!(plan.target(1, 3, None, draw), 2);
+        assert_eq!(plan.next_to_start(second(3), &EmptyView), Some(1));
+        assert_eq!(plan.choose_target(1, 3, None, rng), 2);
     }
 }

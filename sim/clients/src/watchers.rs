@@ -10,16 +10,16 @@ use quorate_sim::load::WatchStart;
 use quorate_sim::random::Stream;
 use tokio::time::{sleep, timeout};
 
-use crate::callers::PAUSE;
-use crate::history::Watched;
-use crate::witness::Witness;
+use crate::history::WatchHistory;
+use crate::kv_clients::RETRY_DELAY;
+use crate::recorder::HistoryRecorder;
 
 /// Follows a range until the run ends.
-pub async fn watch(witness: Arc<Witness>, start: Option<WatchStart>, number: u64) {
-    let mut stream = witness.stream(number);
-    let client = witness.connect(&mut stream);
+pub async fn watch(recorder: Arc<HistoryRecorder>, start: Option<WatchStart>, number: u64) {
+    let mut stream = recorder.stream(number);
+    let client = recorder.connect(&mut stream);
     let everything = stream.chance(500_000);
-    let start_revision = begin_at(&client, &mut stream, start).await;
+    let start_revision = choose_start_revision(&client, &mut stream, start).await;
     let request = pb::WatchCreateRequest {
         key: Bytes::from(if everything { "\0" } else { "k03" }),
         range_end: Bytes::from(if everything { "\0" } else { "k08" }),
@@ -28,25 +28,29 @@ pub async fn watch(witness: Arc<Witness>, start: Option<WatchStart>, number: u64
         progress_notify: stream.chance(500_000),
         ..pb::WatchCreateRequest::default()
     };
-    follow(&witness, &client, &mut stream, number, request, 50_000).await;
+    run_watch(&recorder, &client, &mut stream, number, request, 50_000).await;
 }
 
 /// Follows everything from the first revision on, without a pause.
-pub async fn watch_everything(witness: Arc<Witness>, number: u64) {
-    let mut stream = witness.stream(number);
-    let client = witness.connect(&mut stream);
+pub async fn watch_everything(recorder: Arc<HistoryRecorder>, number: u64) {
+    let mut stream = recorder.stream(number);
+    let client = recorder.connect(&mut stream);
     let request = pb::WatchCreateRequest {
         key: Bytes::from_static(b"\0"),
         range_end: Bytes::from_static(b"\0"),
         start_revision: 1,
         ..pb::WatchCreateRequest::default()
     };
-    follow(&witness, &client, &mut stream, number, request, 0).await;
+    run_watch(&recorder, &client, &mut stream, number, request, 0).await;
 }
 
 /// The revision that a watch begins at.
-async fn begin_at(client: &Client, stream: &mut Stream, start: Option<WatchStart>) -> i64 {
-    let any = [
+async fn choose_start_revision(
+    client: &Client,
+    stream: &mut Stream,
+    start: Option<WatchStart>,
+) -> i64 {
+    let choices = [
         WatchStart::Beginning,
         WatchStart::Now,
         WatchStart::Past { behind_max: 30 },
@@ -55,7 +59,7 @@ async fn begin_at(client: &Client, stream: &mut Stream, start: Option<WatchStart
             ahead_max: 60,
         },
     ];
-    let start = start.unwrap_or_else(|| *stream.pick(&any));
+    let start = start.unwrap_or_else(|| *stream.pick(&choices));
     if matches!(start, WatchStart::Beginning | WatchStart::Compacted) {
         return 1;
     }
@@ -68,7 +72,7 @@ async fn begin_at(client: &Client, stream: &mut Stream, start: Option<WatchStart
         };
         match client.range(read).await {
             Ok(response) => break response.header.map_or(1, |header| header.revision),
-            Err(_) => sleep(PAUSE).await,
+            Err(_) => sleep(RETRY_DELAY).await,
         }
     };
     match start {
@@ -82,17 +86,17 @@ async fn begin_at(client: &Client, stream: &mut Stream, start: Option<WatchStart
 }
 
 /// Writes down what a watch is told. Its reader does not read for a while now and then.
-async fn follow(
-    witness: &Witness,
+async fn run_watch(
+    recorder: &HistoryRecorder,
     client: &Client,
     stream: &mut Stream,
     number: u64,
     mut request: pb::WatchCreateRequest,
     slow_ppm: u32,
 ) {
-    let place = {
-        let mut history = witness.history();
-        history.watches.push(Watched {
+    let index = {
+        let mut history = recorder.history();
+        history.watches.push(WatchHistory {
             client: number,
             request: request.clone(),
             responses: Vec::new(),
@@ -104,34 +108,40 @@ async fn follow(
         let mut watches = client.watches();
         watches.add(request.clone()).await;
         while watches.has_watchers() {
-            if witness.goes_on() && stream.chance(slow_ppm) {
+            if recorder.is_running() && stream.chance(slow_ppm) {
                 // A slow reader.
                 sleep(Duration::from_millis(stream.between(1, 1_500))).await;
             }
-            let heard = match timeout(Duration::from_secs(3), watches.next()).await {
+            let response = match timeout(Duration::from_secs(3), watches.next()).await {
                 Err(_) => {
-                    witness.note(&format!(
+                    recorder.log(&format!(
                         "watcher {number} received nothing for 3 s and requests progress"
                     ));
                     watches.request_progress().await;
                     continue;
                 }
                 Ok(Err(error)) => {
-                    witness.note(&format!("watcher {number}: {error}"));
-                    sleep(PAUSE).await;
+                    recorder.log(&format!("watcher {number}: {error}"));
+                    sleep(RETRY_DELAY).await;
                     continue;
                 }
-                Ok(Ok((_, heard))) => heard,
+                Ok(Ok((_, response))) => response,
             };
-            request.start_revision = hear(witness, place, heard, request.start_revision);
+            request.start_revision =
+                record_response(recorder, index, response, request.start_revision);
         }
     }
 }
 
 /// Writes down what a watcher heard. Gives the revision that a new one would begin at.
-fn hear(witness: &Witness, place: usize, response: pb::WatchResponse, next: i64) -> i64 {
-    let now_ns = witness.now_ns();
-    let watched = &mut witness.history().watches[place];
+fn record_response(
+    recorder: &HistoryRecorder,
+    index: usize,
+    response: pb::WatchResponse,
+    next: i64,
+) -> i64 {
+    let now_ns = recorder.now_ns();
+    let watch_history = &mut recorder.history().watches[index];
     let last = response.events.last().and_then(|event| event.kv.as_ref());
     let header = response.header.as_ref().map_or(0, |header| header.revision);
     let next = if response.canceled {
@@ -139,7 +149,7 @@ fn hear(witness: &Witness, place: usize, response: pb::WatchResponse, next: i64)
     } else {
         next.max(last.map_or(header, |kv| kv.mod_revision) + 1)
     };
-    watched.reached = next - 1;
-    watched.responses.push((now_ns, response));
+    watch_history.reached = next - 1;
+    watch_history.responses.push((now_ns, response));
     next
 }

@@ -16,13 +16,13 @@ pub(crate) struct Accepted(BTreeMap<String, String>);
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct List {
-    because: Vec<Because>,
+struct AcceptedFile {
+    because: Vec<ReasonGroup>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Because {
+struct ReasonGroup {
     reason: String,
     mutants: Vec<String>,
 }
@@ -35,9 +35,9 @@ impl Accepted {
     }
 
     fn parse(text: &str, all: &[Mutant]) -> Result<Self, String> {
-        let list: List = toml::from_str(text).map_err(|error| error.to_string())?;
+        let list: AcceptedFile = toml::from_str(text).map_err(|error| error.to_string())?;
         let mut reasons = BTreeMap::new();
-        for Because { reason, mutants } in list.because {
+        for ReasonGroup { reason, mutants } in list.because {
             for name in mutants {
                 if let Some(name) = reasons
                     .insert(name.clone(), reason.clone())
@@ -73,7 +73,7 @@ mod tests {
     use crate::find::in_file;
 
     #[test]
-    fn who_is_listed_must_be_there_and_once() {
+    fn stale_and_duplicate_entries_are_rejected() {
         let all = in_file(Path::new("x.rs"), "fn f(a: u64) -> bool { a < 2 }").expect("it is Rust");
         let list = |names: &str| format!("[[because]]\nreason = 'r'\nmutants = [{names}]");
         let name = "'x.rs f: `a < 2` -> `(a) <= (2)`'";

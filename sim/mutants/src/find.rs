@@ -11,7 +11,7 @@ use syn::{BinOp, Expr, Stmt, UnOp};
 
 /// What no cluster in simulation ever runs, or what only looks: tools for operators, texts of errors, checks of requests
 /// that the server makes before a member hears of them, what only tests use.
-const LEFT_OUT: &[&str] = &[
+const EXCLUDED_FILES: &[&str] = &[
     "apply/entry.rs",
     "checkpoint/bolt/check.rs",
     "checkpoint/bolt/seal.rs",
@@ -42,12 +42,12 @@ const LEFT_OUT: &[&str] = &[
     "wal/skip.rs",
     "watch/replaced.rs",
 ];
-const FOLDERS_LEFT_OUT: &[&str] = &["museum/", "request/", "watch/model/", "tests/"];
+const EXCLUDED_DIRECTORIES: &[&str] = &["museum/", "request/", "watch/model/", "tests/"];
 
 /// Functions that only say how much memory something takes.
-const MEASURES: &[&str] = &["len_max", "memory_bytes"];
+const EXCLUDED_FUNCTIONS: &[&str] = &["len_max", "memory_bytes"];
 /// What stands in the text of changes that concern bugs of the museum, figures for operators, or room in memory.
-const BESIDES: &[&str] = &[
+const EXCLUDED_PATTERNS: &[&str] = &[
     "museum::",
     "museum\"",
     "measured",
@@ -81,7 +81,7 @@ pub(crate) struct Mutant {
 }
 
 impl Mutant {
-    pub(crate) fn place(&self) -> String {
+    pub(crate) fn location(&self) -> String {
         format!("core/src/{}:{}", self.file.display(), self.line)
     }
 
@@ -101,7 +101,7 @@ impl Mutant {
     }
 
     /// A number that depends on its name alone.
-    fn lot(&self) -> u64 {
+    fn sample_key(&self) -> u64 {
         let hash = hash(self.name().as_bytes());
         (hash ^ (hash >> 29)).wrapping_mul(0xbf58_476d_1ce4_e5b9)
     }
@@ -123,10 +123,10 @@ impl fmt::Display for Mutant {
                 None => line,
             }
         };
-        let (place, from) = (self.place(), short(&self.from));
+        let (location, from) = (self.location(), short(&self.from));
         match self.is_statement {
-            true => write!(f, "{place} without `{from}`"),
-            false => write!(f, "{place} `{from}` -> `{}`", short(&self.to)),
+            true => write!(f, "{location} without `{from}`"),
+            false => write!(f, "{location} `{from}` -> `{}`", short(&self.to)),
         }
     }
 }
@@ -149,7 +149,7 @@ pub(crate) fn all(root: &Path) -> Result<Vec<Mutant>, String> {
 
 /// So many of them, the same ones each time, in their order.
 pub(crate) fn sample(mut all: Vec<Mutant>, count: usize) -> Vec<Mutant> {
-    all.sort_by_cached_key(Mutant::lot);
+    all.sort_by_cached_key(Mutant::sample_key);
     all.truncate(count);
     all.sort_by(|a, b| {
         (&a.file, a.range.start, b.range.end).cmp(&(&b.file, b.range.start, a.range.end))
@@ -160,18 +160,20 @@ pub(crate) fn sample(mut all: Vec<Mutant>, count: usize) -> Vec<Mutant> {
     all
 }
 
-fn collect(sources: &Path, folder: &Path, files: &mut Vec<PathBuf>) -> Result<(), String> {
-    let path = sources.join(folder);
+fn collect(sources: &Path, directory: &Path, files: &mut Vec<PathBuf>) -> Result<(), String> {
+    let path = sources.join(directory);
     let entries = std::fs::read_dir(&path).map_err(|e| format!("{}: {e}", path.display()))?;
     for entry in entries.flatten() {
-        let name = folder.join(entry.file_name());
+        let name = directory.join(entry.file_name());
         let text = name.to_string_lossy().into_owned();
         if entry.path().is_dir() {
             collect(sources, &name, files)?;
         } else if text.ends_with(".rs")
             && !text.ends_with("tests.rs")
-            && !LEFT_OUT.contains(&&*text)
-            && !FOLDERS_LEFT_OUT.iter().any(|folder| text.contains(folder))
+            && !EXCLUDED_FILES.contains(&&*text)
+            && !EXCLUDED_DIRECTORIES
+                .iter()
+                .any(|directory| text.contains(directory))
         {
             files.push(name);
         }
@@ -187,7 +189,7 @@ pub(crate) fn in_file(file: &Path, text: &str) -> Result<Vec<Mutant>, String> {
         function: String::new(),
         mutants: Vec::new(),
     };
-    if !is_for_others(&parsed.attrs) {
+    if !is_test_or_museum_only(&parsed.attrs) {
         finder.visit_file(&parsed);
     }
     let mut names = BTreeMap::new();
@@ -217,7 +219,9 @@ impl Finder<'_> {
         let range = whole.span().byte_range();
         // A bug of the museum is no rule of the core; what is measured, and how much room there is, no part of the state.
         let text = &self.text[range.clone()];
-        if MEASURES.contains(&&*self.function) || BESIDES.iter().any(|it| text.contains(it)) {
+        if EXCLUDED_FUNCTIONS.contains(&&*self.function)
+            || EXCLUDED_PATTERNS.iter().any(|it| text.contains(it))
+        {
             return;
         }
         self.mutants.push(Mutant {
@@ -229,7 +233,7 @@ impl Finder<'_> {
             range,
             to,
             is_statement,
-            differs: differs.filter(|condition| changes_nothing(condition)),
+            differs: differs.filter(|condition| is_side_effect_free(condition)),
             repetition: 0,
         });
     }
@@ -239,7 +243,7 @@ impl Finder<'_> {
     }
 
     fn add_binary(&mut self, binary: &syn::ExprBinary) {
-        let by = match binary.op {
+        let replacement = match binary.op {
             BinOp::Lt(_) => "<=",
             BinOp::Le(_) => "<",
             BinOp::Gt(_) => ">=",
@@ -255,8 +259,8 @@ impl Finder<'_> {
             _ => return,
         };
         let (left, right) = (self.source(&binary.left), self.source(&binary.right));
-        let changed = format!("({left}) {by} ({right})");
-        let differs = match by {
+        let changed = format!("({left}) {replacement} ({right})");
+        let differs = match replacement {
             "<" | "<=" | ">" | ">=" => Some(format!("({left}) == ({right})")),
             "&&" | "||" => Some(format!("({left}) != ({right})")),
             _ => None,
@@ -265,7 +269,7 @@ impl Finder<'_> {
     }
 
     fn add_call(&mut self, call: &syn::ExprMethodCall) {
-        let by = match &*call.method.to_string() {
+        let replacement = match &*call.method.to_string() {
             "min" => "max",
             "max" => "min",
             "any" => "all",
@@ -279,8 +283,8 @@ impl Finder<'_> {
             &self.text[whole.start..name.start],
             &self.text[name.end..whole.end],
         );
-        let changed = format!("{before}{by}{after}");
-        let differs = match by {
+        let changed = format!("{before}{replacement}{after}");
+        let differs = match replacement {
             "is_some" | "is_none" => None,
             _ => Some(format!("({before}{}{after}) != ({changed})", call.method)),
         };
@@ -294,7 +298,7 @@ impl<'ast> Visit<'ast> for Finder<'_> {
             syn::Item::Const(_) | syn::Item::Static(_) | syn::Item::Macro(_) => return,
             syn::Item::Fn(it) if it.sig.constness.is_some() => return,
             syn::Item::Fn(it) => &it.attrs,
-            syn::Item::Impl(it) if is_text(it) => return,
+            syn::Item::Impl(it) if is_formatting_impl(it) => return,
             syn::Item::Impl(it) => &it.attrs,
             syn::Item::Mod(it) => &it.attrs,
             _ => &[],
@@ -302,34 +306,36 @@ impl<'ast> Visit<'ast> for Finder<'_> {
         if let syn::Item::Fn(it) = item {
             self.function = it.sig.ident.to_string();
         }
-        if !is_for_others(attributes) {
+        if !is_test_or_museum_only(attributes) {
             visit::visit_item(self, item);
         }
     }
 
     fn visit_impl_item(&mut self, item: &'ast syn::ImplItem) {
         // What checks itself changes nothing.
-        let is_left_out = match item {
+        let is_excluded = match item {
             syn::ImplItem::Fn(it) => {
                 self.function = it.sig.ident.to_string();
-                is_for_others(&it.attrs) || it.sig.constness.is_some() || it.sig.ident == "check"
+                is_test_or_museum_only(&it.attrs)
+                    || it.sig.constness.is_some()
+                    || it.sig.ident == "check"
             }
             _ => true,
         };
-        if !is_left_out {
+        if !is_excluded {
             visit::visit_impl_item(self, item);
         }
     }
 
     fn visit_stmt(&mut self, statement: &'ast Stmt) {
         if let Stmt::Expr(expression, Some(_)) = statement {
-            let done = match expression {
+            let inner = match expression {
                 Expr::Try(tried) => &*tried.expr,
                 other => other,
             };
-            let adds = matches!(done, Expr::Binary(it) if matches!(it.op, BinOp::AddAssign(_) | BinOp::SubAssign(_)));
-            if adds || matches!(done, Expr::MethodCall(_) | Expr::Call(_) | Expr::Assign(_)) {
-                let differs = match done {
+            let adds = matches!(inner, Expr::Binary(it) if matches!(it.op, BinOp::AddAssign(_) | BinOp::SubAssign(_)));
+            if adds || matches!(inner, Expr::MethodCall(_) | Expr::Call(_) | Expr::Assign(_)) {
+                let differs = match inner {
                     Expr::Assign(it) => {
                         let (left, right) = (self.source(&it.left), self.source(&it.right));
                         Some(format!("({left}) != ({right})"))
@@ -346,13 +352,13 @@ impl<'ast> Visit<'ast> for Finder<'_> {
         match expression {
             Expr::Const(_) | Expr::Macro(_) | Expr::Repeat(_) => return,
             // What only a bug of the museum does, and what is asked only for it.
-            Expr::If(it) if is_of_a_bug(&it.cond) => {
+            Expr::If(it) if requires_injected_bug(&it.cond) => {
                 if let Some((_, otherwise)) = &it.else_branch {
                     self.visit_expr(otherwise);
                 }
                 return;
             }
-            _ if is_of_a_bug(expression) => return,
+            _ if requires_injected_bug(expression) => return,
             Expr::Binary(binary) if !has_let(expression) => self.add_binary(binary),
             Expr::Unary(unary) if matches!(unary.op, UnOp::Not(_)) => {
                 let positive = self.source(&unary.expr).to_owned();
@@ -379,8 +385,8 @@ impl<'ast> Visit<'ast> for Finder<'_> {
 }
 
 /// Whether a condition can be evaluated once more without changing anything, as far as its text tells.
-fn changes_nothing(condition: &str) -> bool {
-    const CHANGES: &[&str] = &[
+fn is_side_effect_free(condition: &str) -> bool {
+    const MUTATING_PATTERNS: &[&str] = &[
         "&mut",
         "?",
         "mem::",
@@ -415,22 +421,25 @@ fn changes_nothing(condition: &str) -> bool {
         ".write",
         "_mut(",
     ];
-    !CHANGES.iter().any(|change| condition.contains(change)) && !uses_up(condition)
+    !MUTATING_PATTERNS
+        .iter()
+        .any(|change| condition.contains(change))
+        && !consumes_iterator(condition)
 }
 
 /// Whether a condition asks an iterator that has a name, which then has fewer items the next time.
-fn uses_up(condition: &str) -> bool {
+fn consumes_iterator(condition: &str) -> bool {
     const CALLS: &[&str] = &[".all(", ".any(", ".find(", ".find_map(", ".position("];
-    let mut places = CALLS.iter().flat_map(|call| condition.match_indices(call));
-    places.any(|(place, _)| {
-        let before = &condition[..place];
+    let mut matches = CALLS.iter().flat_map(|call| condition.match_indices(call));
+    matches.any(|(offset, _)| {
+        let before = &condition[..offset];
         let rest = before.trim_end_matches(|it: char| it.is_alphanumeric() || it == '_');
         rest.len() < before.len() && !rest.ends_with('.')
     })
 }
 
 /// Whether only tests or planted bugs use it.
-fn is_for_others(attributes: &[syn::Attribute]) -> bool {
+fn is_test_or_museum_only(attributes: &[syn::Attribute]) -> bool {
     attributes.iter().any(|attribute| {
         attribute.path().is_ident("cfg")
             && attribute.meta.require_list().is_ok_and(|list| {
@@ -441,7 +450,7 @@ fn is_for_others(attributes: &[syn::Attribute]) -> bool {
 }
 
 /// Whether it only makes text.
-fn is_text(item: &syn::ItemImpl) -> bool {
+fn is_formatting_impl(item: &syn::ItemImpl) -> bool {
     let name = item
         .trait_
         .as_ref()
@@ -450,10 +459,10 @@ fn is_text(item: &syn::ItemImpl) -> bool {
 }
 
 /// Whether a condition never holds in builds without the museum.
-fn is_of_a_bug(condition: &Expr) -> bool {
+fn requires_injected_bug(condition: &Expr) -> bool {
     match condition {
         Expr::Binary(both) if matches!(both.op, BinOp::And(_)) => {
-            is_of_a_bug(&both.left) || is_of_a_bug(&both.right)
+            requires_injected_bug(&both.left) || requires_injected_bug(&both.right)
         }
         Expr::Call(call) => matches!(&*call.func, Expr::Path(function)
             if function.path.segments.last().is_some_and(|it| it.ident == "planted" || it.ident == "strikes")),
@@ -475,7 +484,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_only_a_bug_of_the_museum_asks_is_left_out() {
+    fn code_of_injected_bugs_is_not_mutated() {
         let text = "fn f(a: u64) -> bool { \
                     if a > 1 && museum::strikes(Bug::X) { go(); } else if !museum::strikes(Bug::Y) { stay(); } \
                     a < 2 || a == 3 && museum::planted(Bug::Z) }";
@@ -485,7 +494,7 @@ mod tests {
     }
 
     #[test]
-    fn conditions_sums_and_statements_are_changed_but_not_tests() {
+    fn operators_and_statements_are_mutated_outside_tests() {
         let text = "fn f(a: u64) -> bool { go(a + 1); a < 2 }\n#[cfg(test)]\nmod tests { fn g() -> bool { 1 < 2 } }";
         let found = in_file(Path::new("x.rs"), text).expect("it is Rust");
         let found: Vec<_> = found.iter().map(ToString::to_string).collect();
@@ -500,7 +509,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_survey_would_use_up_is_not_compared() {
+    fn conditions_with_side_effects_are_detected() {
         for (condition, is_compared) in [
             ("rest.any(is_new)", false),
             ("a > 1 && !rest.all(is_new)", false),
@@ -508,7 +517,7 @@ mod tests {
             ("self.rest.any(is_new)", true),
             ("rest.pop().is_some()", false),
         ] {
-            assert_eq!(changes_nothing(condition), is_compared, "{condition}");
+            assert_eq!(is_side_effect_free(condition), is_compared, "{condition}");
         }
     }
 }

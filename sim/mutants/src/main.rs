@@ -10,14 +10,14 @@
 #![forbid(unsafe_code)]
 
 mod accepted;
+mod baseline;
 mod copy;
 mod find;
-mod hunt;
 mod output;
 mod results;
 mod simulator;
-mod survey;
 mod table;
+mod tester;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -25,13 +25,13 @@ use std::process::ExitCode;
 use clap::Parser;
 
 use accepted::Accepted;
-use copy::Copy;
+use baseline::Baseline;
+use copy::SourceCopy;
 use find::Mutant;
-use hunt::Hunt;
-use output::say;
-use results::{End, Results};
+use output::emit;
+use results::{Outcome, Results};
 use simulator::Simulator;
-use survey::Survey;
+use tester::MutantTester;
 
 /// Mutation testing for the simulator. Makes hundreds of small changes to Quorate's core, one at a
 /// time, and reports the changes that the simulator fails to detect.
@@ -79,8 +79,8 @@ const SURVIVORS_PERCENT_MAX: usize = 5;
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    match work(&arguments) {
-        Ok(is_good) => ExitCode::from(u8::from(!is_good)),
+    match run(&arguments) {
+        Ok(passed) => ExitCode::from(u8::from(!passed)),
         Err(error) => {
             eprintln!("{error}");
             ExitCode::from(2)
@@ -88,98 +88,101 @@ fn main() -> ExitCode {
     }
 }
 
-fn work(arguments: &Arguments) -> Result<bool, String> {
+fn run(arguments: &Arguments) -> Result<bool, String> {
     let all = find::all(&arguments.root)?;
     let possible = all.len();
     let accepted = Accepted::read(&arguments.root, &all)?;
     let mut mutants = find::sample(all, arguments.count);
     if arguments.list {
-        mutants.iter().for_each(say);
+        mutants.iter().for_each(emit);
         let count = mutants.len();
-        say(format_args!("{count} of {possible} possible mutants"));
+        emit(format_args!("{count} of {possible} possible mutants"));
         return Ok(true);
     }
-    let copy = Copy::new(&arguments.root)?;
+    let copy = SourceCopy::new(&arguments.root)?;
     let mut results = Results::open(&copy.directory.join("results.jsonl"))?;
     if !arguments.known {
-        let program = match arguments.built {
-            true => copy.built(&mut mutants)?,
+        let binary = match arguments.built {
+            true => copy.last_build(&mut mutants)?,
             false => copy.build(&mut mutants)?,
         };
-        let is_wanted = |mutant: &&Mutant| {
+        let should_test = |mutant: &&Mutant| {
             let name = mutant.name();
-            let is_killed = results.of(&name).is_some_and(End::is_killed);
+            let is_killed = results.get(&name).is_some_and(Outcome::is_killed);
             accepted.reason(&name).is_none()
                 && (arguments.again || !is_killed)
-                && arguments.is_meant(&mutant.place())
+                && arguments.is_selected(&mutant.location())
         };
-        let wanted: Vec<_> = mutants.iter().filter(is_wanted).collect();
-        hunt(arguments, &copy, program, &wanted, &mut results)?;
+        let selected: Vec<_> = mutants.iter().filter(should_test).collect();
+        test_mutants(arguments, &copy, binary, &selected, &mut results)?;
     }
     let names: Vec<_> = mutants
         .iter()
         .map(|mutant| (mutant, mutant.name()))
         .collect();
-    let excused = names
+    let expected_survivors = names
         .iter()
         .filter_map(|(mutant, name)| Some((*mutant, accepted.reason(name)?)));
     let counted = names
         .iter()
         .filter(|(_, name)| accepted.reason(name).is_none());
-    let ends: Vec<_> = counted
-        .filter_map(|(mutant, name)| Some((*mutant, results.of(name)?)))
+    let outcomes: Vec<_> = counted
+        .filter_map(|(mutant, name)| Some((*mutant, results.get(name)?)))
         .collect();
-    table::print(&ends, &excused.collect::<Vec<_>>());
-    let (killed, of_all) = (
-        ends.iter().filter(|(_, end)| end.is_killed()).count(),
-        ends.len(),
+    table::print(&outcomes, &expected_survivors.collect::<Vec<_>>());
+    let (killed, total) = (
+        outcomes
+            .iter()
+            .filter(|(_, outcome)| outcome.is_killed())
+            .count(),
+        outcomes.len(),
     );
-    let percent = killed as f64 * 100.0 / of_all.max(1) as f64;
-    say(format_args!(
-        "{killed} of {of_all} mutants killed ({percent:.1}%)"
+    let percent = killed as f64 * 100.0 / total.max(1) as f64;
+    emit(format_args!(
+        "{killed} of {total} mutants killed ({percent:.1}%)"
     ));
-    Ok((of_all - killed) * 100 <= of_all * SURVIVORS_PERCENT_MAX)
+    Ok((total - killed) * 100 <= total * SURVIVORS_PERCENT_MAX)
 }
 
-fn hunt(
+fn test_mutants(
     arguments: &Arguments,
-    copy: &Copy,
-    program: PathBuf,
-    wanted: &[&Mutant],
+    copy: &SourceCopy,
+    binary: PathBuf,
+    selected: &[&Mutant],
     results: &mut Results,
 ) -> Result<(), String> {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let jobs = arguments.jobs.unwrap_or(cores).max(1);
     let root = arguments.root.clone();
-    let runs = survey::runs(&root, arguments.seeds, arguments.scenario_seeds)?;
-    let simulator = Simulator { program, root };
-    let survey = Survey::new(
+    let runs = baseline::runs(&root, arguments.seeds, arguments.scenario_seeds)?;
+    let simulator = Simulator { binary, root };
+    let survey = Baseline::new(
         &simulator,
         &runs,
         jobs,
         &copy.directory.join("survey.jsonl"),
     )?;
-    let hunt = Hunt {
+    let tester = MutantTester {
         simulator: &simulator,
-        survey: &survey,
+        baseline: &survey,
         events_max: arguments.events * 1_000_000,
         jobs,
     };
-    let mut over = 0;
-    hunt.run(wanted, |mutant, end| {
-        over += 1;
-        eprintln!("{over}/{} {mutant}: {end}", wanted.len());
-        results.add(mutant.name(), end)
+    let mut finished = 0;
+    tester.run(selected, |mutant, outcome| {
+        finished += 1;
+        eprintln!("{finished}/{} {mutant}: {outcome}", selected.len());
+        results.add(mutant.name(), outcome)
     })
 }
 
 impl Arguments {
     /// Whether a place is one of those that are asked for.
-    fn is_meant(&self, place: &str) -> bool {
-        let is_so = |text: &String| match text.contains(':') {
-            true => place.ends_with(&**text),
-            false => place.contains(&**text),
+    fn is_selected(&self, location: &str) -> bool {
+        let matches = |text: &String| match text.contains(':') {
+            true => location.ends_with(&**text),
+            false => location.contains(&**text),
         };
-        self.only.is_empty() || self.only.iter().any(is_so)
+        self.only.is_empty() || self.only.iter().any(matches)
     }
 }

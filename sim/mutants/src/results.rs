@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 /// What became of a mutant.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum End {
+pub(crate) enum Outcome {
     /// A property did not hold.
     Killed {
         /// The first one.
@@ -31,11 +31,11 @@ pub(crate) enum End {
 /// The ends that are known, by the names of the mutants.
 #[derive(Debug)]
 pub(crate) struct Results {
-    ends: BTreeMap<String, End>,
+    outcomes: BTreeMap<String, Outcome>,
     file: File,
 }
 
-impl End {
+impl Outcome {
     pub(crate) fn is_killed(&self) -> bool {
         matches!(self, Self::Killed { .. })
     }
@@ -81,7 +81,7 @@ pub(crate) fn label(cause: &str) -> &str {
     }
 }
 
-impl fmt::Display for End {
+impl fmt::Display for Outcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Killed { by, run, .. } => write!(f, "killed by {} in {run}", label(by)),
@@ -102,22 +102,22 @@ impl Results {
             .lines()
             .filter_map(|line| serde_json::from_str(line).ok());
         let known = lines.filter_map(|line: Value| {
-            Some((line["mutant"].as_str()?.to_owned(), End::read(&line)?))
+            Some((line["mutant"].as_str()?.to_owned(), Outcome::read(&line)?))
         });
         let file = OpenOptions::new().create(true).append(true).open(path);
         Ok(Self {
-            ends: known.collect(),
+            outcomes: known.collect(),
             file: file.map_err(|error| format!("{}: {error}", path.display()))?,
         })
     }
 
-    pub(crate) fn of(&self, mutant: &str) -> Option<&End> {
-        self.ends.get(mutant)
+    pub(crate) fn get(&self, mutant: &str) -> Option<&Outcome> {
+        self.outcomes.get(mutant)
     }
 
-    pub(crate) fn add(&mut self, mutant: String, end: End) -> Result<(), String> {
-        let written = writeln!(self.file, "{}", end.to_json(&mutant));
-        self.ends.insert(mutant, end);
+    pub(crate) fn add(&mut self, mutant: String, outcome: Outcome) -> Result<(), String> {
+        let written = writeln!(self.file, "{}", outcome.to_json(&mutant));
+        self.outcomes.insert(mutant, outcome);
         written.map_err(|error| format!("cannot save the results: {error}"))
     }
 }

@@ -14,18 +14,18 @@ const MEMORY_PAGES_MAX: u64 = (2 << 30) / 4096;
 /// twentieth of that.
 const SILENT_TICKS_MAX: u64 = 8 * 100;
 /// How often that is looked at.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Where it is, and where the scenarios are.
 #[derive(Debug)]
 pub(crate) struct Simulator {
-    pub(crate) program: PathBuf,
+    pub(crate) binary: PathBuf,
     pub(crate) root: PathBuf,
 }
 
 /// How a process ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum End {
+pub(crate) enum ProcessExit {
     /// It has said everything.
     Done,
     /// It broke off.
@@ -42,11 +42,11 @@ impl Simulator {
         &self,
         mutant: Option<u32>,
         runs: &[&str],
-        mut take: impl FnMut(Value),
-    ) -> Result<End, String> {
-        let failed = |error: std::io::Error| format!("{}: {error}", self.program.display());
+        mut on_line: impl FnMut(Value),
+    ) -> Result<ProcessExit, String> {
+        let failed = |error: std::io::Error| format!("{}: {error}", self.binary.display());
         let number = mutant.map(|number| number.to_string());
-        let mut child = Command::new(&self.program)
+        let mut child = Command::new(&self.binary)
             .current_dir(&self.root)
             .arg("mutants")
             .args(number.iter().flat_map(|number| ["--mutant", number]))
@@ -57,35 +57,35 @@ impl Simulator {
             .map_err(failed)?;
         let mut stdin = child.stdin.take().expect("it is piped");
         let stdout = BufReader::new(child.stdout.take().expect("it is piped"));
-        let (said, heard) = channel();
+        let (sender, receiver) = channel();
         std::thread::scope(|scope| {
             // A process that has seen enough reads no further.
             scope.spawn(move || stdin.write_all((runs.join("\n") + "\n").as_bytes()));
             scope.spawn(move || {
                 let lines = stdout.lines().map_while(Result::ok);
-                lines.map(|line| said.send(line)).all(|sent| sent.is_ok())
+                lines.map(|line| sender.send(line)).all(|sent| sent.is_ok())
             });
-            let mut since = 0;
+            let mut last_output_ticks = 0;
             loop {
-                match heard.recv_timeout(LOOK) {
+                match receiver.recv_timeout(POLL_INTERVAL) {
                     Ok(line) => {
-                        take(serde_json::from_str(&line).map_err(|e| format!("{line}: {e}"))?);
-                        since = ticks(&child);
+                        on_line(serde_json::from_str(&line).map_err(|e| format!("{line}: {e}"))?);
+                        last_output_ticks = cpu_ticks(&child);
                     }
                     Err(RecvTimeoutError::Disconnected) => {
                         let status = child.wait().map_err(failed)?;
                         return Ok(match status.success() {
-                            true => End::Done,
-                            false => End::Aborted,
+                            true => ProcessExit::Done,
+                            false => ProcessExit::Aborted,
                         });
                     }
                     Err(RecvTimeoutError::Timeout) => {
-                        let is_endless = ticks(&child) > since + SILENT_TICKS_MAX;
-                        if is_endless || pages(&child) > MEMORY_PAGES_MAX {
+                        let is_hung = cpu_ticks(&child) > last_output_ticks + SILENT_TICKS_MAX;
+                        if is_hung || resident_pages(&child) > MEMORY_PAGES_MAX {
                             child.kill().and_then(|()| child.wait()).map_err(failed)?;
-                            return Ok(match is_endless {
-                                true => End::Endless,
-                                false => End::Insatiable,
+                            return Ok(match is_hung {
+                                true => ProcessExit::Endless,
+                                false => ProcessExit::Insatiable,
                             });
                         }
                     }
@@ -96,14 +96,14 @@ impl Simulator {
 }
 
 /// The memory that a process has, where the system tells.
-fn pages(child: &Child) -> u64 {
+fn resident_pages(child: &Child) -> u64 {
     let text = std::fs::read_to_string(format!("/proc/{}/statm", child.id())).unwrap_or_default();
     let resident = text.split_whitespace().nth(1);
     resident.and_then(|it| it.parse().ok()).unwrap_or(0)
 }
 
 /// For how long it has computed, where the system tells.
-fn ticks(child: &Child) -> u64 {
+fn cpu_ticks(child: &Child) -> u64 {
     let text = std::fs::read_to_string(format!("/proc/{}/stat", child.id())).unwrap_or_default();
     // The name in brackets may have blanks. Behind it come the state, ten fields, user's and system's time.
     let fields = text.rsplit(')').next().unwrap_or_default();

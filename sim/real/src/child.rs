@@ -6,14 +6,14 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use quorate_sim::history::write_line;
-use quorate_sim::page::{self, Findings, Page};
+use quorate_sim::page::{self, Findings, HtmlReport};
 use quorate_sim::scenario::{self, Scenario};
 use quorate_sim_real::network;
-use quorate_sim_real::world::{Doable, Order, Ran, doable, run};
+use quorate_sim_real::world::{RunConfig, RunResult, SupportedScenario, resolve_scenario, run};
 use serde_json::{Value, json};
 
 #[derive(Clone, Debug, clap::Args)]
-pub(crate) struct One {
+pub(crate) struct SingleRun {
     /// Scenario file.
     pub(crate) scenario: String,
     /// Seed to run.
@@ -28,19 +28,19 @@ pub(crate) struct One {
 }
 
 /// Runs it in another process; the report.
-pub(crate) fn run_child(one: &One) -> Value {
+pub(crate) fn run_child(single_run: &SingleRun) -> Value {
     let failed =
         |message: String| json!({"verdict": "fail", "checker": "process", "message": message});
-    let program = match std::env::current_exe() {
-        Ok(program) => program,
+    let binary = match std::env::current_exe() {
+        Ok(binary) => binary,
         Err(error) => return failed(error.to_string()),
     };
-    let mut command = Command::new(program);
+    let mut command = Command::new(binary);
     command
-        .args(["one", &one.scenario, &one.seed.to_string()])
-        .args([&one.binary, &one.out])
+        .args(["one", &single_run.scenario, &single_run.seed.to_string()])
+        .args([&single_run.binary, &single_run.out])
         .stdin(Stdio::null());
-    if let Some(cut) = one.cut {
+    if let Some(cut) = single_run.cut {
         command.args(["--cut", &cut.to_string()]);
     }
     let output = match command.output() {
@@ -53,7 +53,7 @@ pub(crate) fn run_child(one: &One) -> Value {
         .unwrap_or_else(|_| failed(String::from_utf8_lossy(&output.stderr).trim().to_owned()))
 }
 
-impl One {
+impl SingleRun {
     /// Runs it here; `true` if everything holds.
     pub(crate) fn run(&self) -> Result<bool, String> {
         network::enter()?;
@@ -61,15 +61,15 @@ impl One {
         let [scenario] = &found[..] else {
             return Err(format!("{}: expected one scenario", self.scenario));
         };
-        let doable = doable(scenario, self.seed)?;
+        let scenario_setup = resolve_scenario(scenario, self.seed)?;
         let fail = |error: std::io::Error| format!("{}: {error}", self.out.display());
         let directory = tempfile::Builder::new()
             .prefix("quorate-real-")
             .tempdir()
             .map_err(fail)?;
-        let order = Order {
+        let config = RunConfig {
             seed: self.seed,
-            doable,
+            doable: scenario_setup,
             binary: self.binary.clone(),
             safety_max: self.cut.map(Duration::from_secs),
             directory: directory.path().to_path_buf(),
@@ -78,49 +78,51 @@ impl One {
             .enable_all()
             .build()
             .map_err(fail)?;
-        let ran = runtime.block_on(run(&order));
+        let result = runtime.block_on(run(&config));
         fs::create_dir_all(&self.out).map_err(fail)?;
         // The servers' own words are there even if nothing came of the run.
         copy_logs(directory.path(), &self.out).map_err(fail)?;
-        let ran = ran?;
-        let page = self.leave(scenario, &order.doable, &ran).map_err(fail)?;
-        println!("{}", describe(&ran, &order.doable, &page));
-        Ok(ran.violation.is_none())
+        let result = result?;
+        let page = self
+            .write_artifacts(scenario, &config.doable, &result)
+            .map_err(fail)?;
+        println!("{}", summary_json(&result, &config.doable, &page));
+        Ok(result.violation.is_none())
     }
 
     /// Writes history and page. The page's file.
-    fn leave(
+    fn write_artifacts(
         &self,
         scenario: &Scenario,
-        doable: &Doable,
-        ran: &Ran,
+        scenario_setup: &SupportedScenario,
+        result: &RunResult,
     ) -> Result<PathBuf, std::io::Error> {
-        let lines = ran.history.0.iter().map(|it| write_line(it) + "\n");
+        let lines = result.history.0.iter().map(|it| write_line(it) + "\n");
         fs::write(self.out.join("history.jsonl"), lines.collect::<String>())?;
         let binary = self.binary.display();
         let file = self.out.join("page.html");
-        let faults = doable
+        let faults = scenario_setup
             .options
             .plan
             .iter()
             .map(|fault| format!("  {fault}\n"));
         let faults: String = faults.collect();
-        let remarks: String = doable
+        let remarks: String = scenario_setup
             .remarks
             .iter()
             .map(|it| format!("  {it}\n"))
             .collect();
         page::write(
             &file,
-            &Page {
+            &HtmlReport {
                 title: &format!("{}, seed {}, on {binary}", scenario.name, self.seed),
                 command: &format!(
                     "quorate-sim run --real {} --seed {} --binary {binary}",
                     scenario.file, self.seed
                 ),
                 schedule: &format!("{}\n{faults}{remarks}", scenario.about),
-                record: &ran.record(),
-                failure: ran.failure().as_ref(),
+                record: &result.record(),
+                failure: result.failure().as_ref(),
                 findings: Findings::default(),
             },
         )?;
@@ -132,7 +134,7 @@ fn copy_logs(from: &Path, to: &Path) -> std::io::Result<()> {
     for file in fs::read_dir(from)? {
         let path = file?.path();
         if let Some(name) = path.file_name()
-            && path.extension().is_some_and(|end| end == "log")
+            && path.extension().is_some_and(|extension| extension == "log")
         {
             fs::copy(&path, to.join(name))?;
         }
@@ -140,22 +142,22 @@ fn copy_logs(from: &Path, to: &Path) -> std::io::Result<()> {
     Ok(())
 }
 
-fn describe(ran: &Ran, doable: &Doable, page: &Path) -> Value {
-    let violation = ran.violation.as_ref();
-    let facts = ran.facts.iter().filter(|(_, count)| *count > 0);
-    let own = ran.own.0.iter().map(|(name, count)| (*name, *count));
-    let facts: std::collections::BTreeMap<_, _> = facts.chain(own).collect();
+fn summary_json(result: &RunResult, scenario_setup: &SupportedScenario, page: &Path) -> Value {
+    let violation = result.violation.as_ref();
+    let facts = result.facts.iter().filter(|(_, count)| *count > 0);
+    let counts = result.own.0.iter().map(|(name, count)| (*name, *count));
+    let facts: std::collections::BTreeMap<_, _> = facts.chain(counts).collect();
     json!({
         "verdict": if violation.is_none() { "pass" } else { "fail" },
         "checker": violation.map(|violation| violation.property),
         "message": violation.map(|violation| &violation.detail),
-        "calls": ran.calls.0,
-        "answered": ran.calls.1,
-        "watched": ran.watched,
-        "judged_from_outside": ran.compared.map(|compared| compared.writes + compared.reads),
+        "calls": result.calls.0,
+        "answered": result.calls.1,
+        "watched": result.watched,
+        "judged_from_outside": result.compared.map(|compared| compared.writes + compared.reads),
         "facts": facts,
-        "faults": ran.faults,
-        "remarks": doable.remarks,
+        "faults": result.faults,
+        "remarks": scenario_setup.remarks,
         "page": page,
     })
 }

@@ -14,14 +14,14 @@ use quorate_sim::run::{catch_panics, run_scenario};
 use quorate_sim::scenario::{self, Scenario};
 use quorate_sim_real::network;
 use quorate_sim_real::server::Server;
-use quorate_sim_real::world::doable;
+use quorate_sim_real::world::resolve_scenario;
 use serde_json::{Value, json};
 
-use crate::child::{One, run_child};
+use crate::child::{SingleRun, run_child};
 use crate::table::{Cell, Row, describe, print};
 
 /// Seeds among which one is looked for that can be run here, if none is named.
-const SEEDS: Range<u64> = 0..20;
+const CANDIDATE_SEEDS: Range<u64> = 0..20;
 
 #[derive(Debug, Parser)]
 #[command(
@@ -31,16 +31,16 @@ const SEEDS: Range<u64> = 0..20;
 )]
 struct Arguments {
     #[command(subcommand)]
-    command: Wanted,
+    command: CliCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum Wanted {
+enum CliCommand {
     /// Run scenarios both in simulation and against real processes, and print a table of results.
     Run(Run),
     /// Run one seed of one scenario in this process, and print the result as JSON.
     #[command(hide = true)]
-    One(One),
+    One(SingleRun),
 }
 
 #[derive(Debug, clap::Args)]
@@ -69,11 +69,11 @@ struct Run {
 }
 
 pub(crate) fn main() -> ExitCode {
-    let done = match Arguments::parse().command {
-        Wanted::Run(run) => run.run(),
-        Wanted::One(one) => one.run(),
+    let result = match Arguments::parse().command {
+        CliCommand::Run(run) => run.run(),
+        CliCommand::One(single_run) => single_run.run(),
     };
-    match done {
+    match result {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::from(1),
         Err(error) => {
@@ -100,33 +100,36 @@ impl Run {
                 )
             })?;
         }
-        let of_row = |row| (0..servers.len()).map(move |server| (row, server));
+        let runs_of_row = |row| (0..servers.len()).map(move |server| (row, server));
         let is_run = |row: &usize| rows[*row].skipped.is_none();
-        let runs: Vec<_> = (0..rows.len()).filter(is_run).flat_map(of_row).collect();
+        let runs: Vec<_> = (0..rows.len())
+            .filter(is_run)
+            .flat_map(runs_of_row)
+            .collect();
         catch_panics();
         for (row, scenario) in rows.iter_mut().zip(&scenarios) {
             if row.skipped.is_none() {
                 row.cells.push(simulate(scenario, row.seed));
             }
         }
-        let begun = Instant::now();
-        let (next, over) = (AtomicUsize::new(0), AtomicUsize::new(0));
+        let started = Instant::now();
+        let (next, finished) = (AtomicUsize::new(0), AtomicUsize::new(0));
         let reports = Mutex::new(vec![Value::Null; runs.len()]);
         std::thread::scope(|scope| {
             for _ in 0..self.jobs {
                 scope.spawn(|| {
                     while let Some((row, server)) = runs.get(next.fetch_add(1, Ordering::Relaxed)) {
-                        let place = row * servers.len() + server;
+                        let index = row * servers.len() + server;
                         let (scenario, server) = (&scenarios[*row], &servers[*server]);
-                        let report = self.one(scenario, rows[*row].seed, server);
-                        let count = over.fetch_add(1, Ordering::Relaxed) + 1;
-                        tell(&report, count, runs.len(), begun.elapsed());
+                        let report = self.run_on_server(scenario, rows[*row].seed, server);
+                        let count = finished.fetch_add(1, Ordering::Relaxed) + 1;
+                        print_progress(&report, count, runs.len(), started.elapsed());
                         if self.json {
                             println!("{report}");
                         }
                         let run = runs
                             .iter()
-                            .position(|(row, at)| row * servers.len() + at == place);
+                            .position(|(row, at)| row * servers.len() + at == index);
                         let run = run.expect("it was taken from there");
                         reports.lock().expect("no panic")[run] = report;
                     }
@@ -135,7 +138,7 @@ impl Run {
         });
         let reports = reports.into_inner().expect("no panic");
         for ((row, _), report) in runs.iter().zip(&reports) {
-            rows[*row].cells.push(Cell::of(report));
+            rows[*row].cells.push(Cell::from_report(report));
         }
         let names: Vec<_> = servers.iter().map(|server| &*server.name).collect();
         if self.json {
@@ -148,38 +151,40 @@ impl Run {
             print(&rows, &names);
         }
         let mut cells = rows.iter().flat_map(|row| &row.cells);
-        Ok(cells.all(|cell| cell.violated.is_none()))
+        Ok(cells.all(|cell| cell.failure.is_none()))
     }
 
     /// The row of a scenario, with the seed that it is run with.
     fn row(&self, scenario: &Scenario) -> Row {
-        let wanted = self.seed.or(scenario.seed);
-        let seeds = wanted.map_or(SEEDS, |seed| seed..seed.saturating_add(1));
-        let possible = seeds.clone().find(|seed| doable(scenario, *seed).is_ok());
-        let seed = possible.unwrap_or(seeds.start);
+        let requested = self.seed.or(scenario.seed);
+        let seeds = requested.map_or(CANDIDATE_SEEDS, |seed| seed..seed.saturating_add(1));
+        let supported = seeds
+            .clone()
+            .find(|seed| resolve_scenario(scenario, *seed).is_ok());
+        let seed = supported.unwrap_or(seeds.start);
         Row {
             name: scenario.name.clone(),
             seed,
-            skipped: doable(scenario, seed).err(),
+            skipped: resolve_scenario(scenario, seed).err(),
             cells: Vec::new(),
         }
     }
 
-    fn one(&self, scenario: &Scenario, seed: u64, server: &Server) -> Value {
-        let folder = format!("{}-{seed}-on-{}", scenario.name, server.name);
-        let one = One {
+    fn run_on_server(&self, scenario: &Scenario, seed: u64, server: &Server) -> Value {
+        let directory = format!("{}-{seed}-on-{}", scenario.name, server.name);
+        let single_run = SingleRun {
             scenario: scenario.file.clone(),
             seed,
             binary: server.binary.clone(),
             cut: self.cut,
-            out: self.out.join(folder),
+            out: self.out.join(directory),
         };
-        let began = Instant::now();
-        let mut report = run_child(&one);
+        let started = Instant::now();
+        let mut report = run_child(&single_run);
         report["scenario"] = json!(scenario.name);
         report["seed"] = json!(seed);
         report["server"] = json!(server.name);
-        report["seconds"] = json!(began.elapsed().as_secs_f64());
+        report["seconds"] = json!(started.elapsed().as_secs_f64());
         report
     }
 }
@@ -196,7 +201,7 @@ fn simulate(scenario: &Scenario, seed: u64) -> Cell {
             || "passed".to_owned(),
             |failure| format!("FAILED {}", failure.checker),
         ),
-        violated: failure.map(|failure| {
+        failure: failure.map(|failure| {
             format!(
                 "in simulation: {}\n  Reproduce: {command}",
                 describe(&failure.checker, &failure.message)
@@ -206,14 +211,14 @@ fn simulate(scenario: &Scenario, seed: u64) -> Cell {
 }
 
 /// One line on the way.
-fn tell(report: &Value, count: usize, all: usize, elapsed: Duration) {
+fn print_progress(report: &Value, count: usize, total: usize, elapsed: Duration) {
     let text = |name: &str| report[name].as_str().unwrap_or_default().to_owned();
     let verdict = match text("verdict").as_str() {
         "pass" => "passed".to_owned(),
         _ => format!("FAILED {}", text("checker")),
     };
     eprintln!(
-        "{count}/{all} {} on {}: {verdict}, {} requests in {:.1} s ({:.0} s elapsed)",
+        "{count}/{total} {} on {}: {verdict}, {} requests in {:.1} s ({:.0} s elapsed)",
         text("scenario"),
         text("server"),
         report["calls"],

@@ -6,15 +6,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::network::{Host, Network, Quality};
+pub use crate::compat::cluster::*;
+use crate::network::{Host, LinkQuality, Network};
 use crate::process::Process;
-use crate::server::{Seat, Server};
+use crate::server::{MemberFlags, Server};
 
 /// What a small disk holds until it is to be full.
-const ROOM_BYTES: u64 = 1 << 30;
+const DISK_BYTES: u64 = 1 << 30;
 
 /// So often a disk is measured while its process writes.
-const ATTEMPTS: usize = 20;
+const RESIZE_ATTEMPTS: usize = 20;
 
 /// The members, by the places of their machines.
 pub struct Cluster {
@@ -22,18 +23,18 @@ pub struct Cluster {
     server: Server,
     directory: PathBuf,
     /// Members so far: names are never given twice.
-    made: usize,
+    members_created: usize,
     /// Ways that are cut, by what cuts them.
-    cuts: BTreeMap<usize, BTreeSet<(usize, usize)>>,
+    partitions: BTreeMap<usize, BTreeSet<(usize, usize)>>,
     /// How ways carry frames if nothing spoils them.
-    usual: Quality,
+    base_quality: LinkQuality,
     /// What spoils the ways of a machine, by its cause.
-    spoilt: BTreeMap<usize, (usize, Spoil)>,
+    link_faults: BTreeMap<usize, (usize, LinkFault)>,
 }
 
 /// What can be wrong with the ways of a machine.
 #[derive(Clone, Copy, Debug)]
-pub enum Spoil {
+pub enum LinkFault {
     /// They take so many times as long.
     Slow(u64),
     /// They lose so many frames in a million.
@@ -49,7 +50,7 @@ struct Machine {
     process: Process,
     state: State,
     /// It is cut off from all others.
-    is_dark: bool,
+    is_powered_off: bool,
     /// The folder that is a file system of its own, if it has one.
     disk: Option<PathBuf>,
 }
@@ -72,41 +73,41 @@ impl Cluster {
         server: Server,
         directory: &Path,
         members: usize,
-        usual: Quality,
+        base_quality: LinkQuality,
     ) -> Result<Self, String> {
         let mut cluster = Self {
             machines: Vec::new(),
             server,
             directory: directory.to_path_buf(),
-            made: 0,
-            cuts: BTreeMap::new(),
-            usual,
-            spoilt: BTreeMap::new(),
+            members_created: 0,
+            partitions: BTreeMap::new(),
+            base_quality,
+            link_faults: BTreeMap::new(),
         };
         for _ in 0..members {
             let host = network.add_host()?;
-            let machine = cluster.machine(host, None);
+            let machine = cluster.new_machine(host, None);
             cluster.machines.push(machine);
         }
-        cluster.join_ways();
+        cluster.update_links();
         Ok(cluster)
     }
 
     /// A machine with a new member on it, whose data directory is not there yet.
-    fn machine(&mut self, host: Host, disk: Option<PathBuf>) -> Machine {
-        self.made += 1;
-        let name = format!("m{}", self.made);
-        let folder = disk.as_deref().unwrap_or(&self.directory);
+    fn new_machine(&mut self, host: Host, disk: Option<PathBuf>) -> Machine {
+        self.members_created += 1;
+        let name = format!("m{}", self.members_created);
+        let directory = disk.as_deref().unwrap_or(&self.directory);
         let mut command = host.command();
         command.push(self.server.binary.to_string_lossy().into_owned());
         let log = self.directory.join(format!("{name}.log"));
         Machine {
-            data: folder.join(&name),
+            data: directory.join(&name),
             process: Process::new(command, Vec::new(), log),
             host,
             name,
             state: State::Down,
-            is_dark: false,
+            is_powered_off: false,
             disk,
         }
     }
@@ -116,7 +117,7 @@ impl Cluster {
         for machine in &mut self.machines {
             let disk = self.directory.join(format!("disk-{}", machine.name));
             std::fs::create_dir(&disk).map_err(|error| format!("{}: {error}", disk.display()))?;
-            mount(&disk, &format!("size={ROOM_BYTES}"))?;
+            mount(&disk, &format!("size={DISK_BYTES}"))?;
             machine.data = disk.join(&machine.name);
             machine.disk = Some(disk);
         }
@@ -124,17 +125,17 @@ impl Cluster {
     }
 
     /// Only so many more bytes fit on a machine's disk; nothing ends that.
-    pub fn fill_disk(&self, place: usize, room: Option<u64>) -> Result<(), String> {
-        let Some(disk) = &self.machines[place].disk else {
+    pub fn fill_disk(&self, index: usize, free_bytes: Option<u64>) -> Result<(), String> {
+        let Some(disk) = &self.machines[index].disk else {
             return Ok(());
         };
-        let Some(room) = room else {
-            return mount(disk, &format!("remount,size={ROOM_BYTES}"));
+        let Some(free_bytes) = free_bytes else {
+            return mount(disk, &format!("remount,size={DISK_BYTES}"));
         };
         // A member may write between the measurement and the change, which is then refused.
         let mut filled = Ok(());
-        for _ in 0..ATTEMPTS {
-            let size = used(disk)? + room;
+        for _ in 0..RESIZE_ATTEMPTS {
+            let size = used_bytes(disk)? + free_bytes;
             filled = mount(disk, &format!("remount,size={size}"));
             if filled.is_ok() {
                 break;
@@ -144,25 +145,25 @@ impl Cluster {
     }
 
     /// Starts the founding members.
-    pub fn found(&mut self) -> Result<(), String> {
-        let pair = |place| format!("{}={}", self.name(place), self.peer_url(place));
+    pub fn bootstrap(&mut self) -> Result<(), String> {
+        let pair = |index| format!("{}={}", self.name(index), self.peer_url(index));
         let initial: Vec<_> = (0..self.size()).map(pair).collect();
         let initial = initial.join(",");
-        (0..self.size()).try_for_each(|place| self.launch(place, &initial, "new"))
+        (0..self.size()).try_for_each(|index| self.launch(index, &initial, "new"))
     }
 
     /// Starts a member for the first time.
-    pub fn launch(&mut self, place: usize, initial: &str, state: &str) -> Result<(), String> {
-        let (peer_url, client_url) = (self.peer_url(place), self.client_url(place));
-        let machine = &mut self.machines[place];
-        let seat = Seat {
+    pub fn launch(&mut self, index: usize, initial: &str, state: &str) -> Result<(), String> {
+        let (peer_url, client_url) = (self.peer_url(index), self.client_url(index));
+        let machine = &mut self.machines[index];
+        let member_flags = MemberFlags {
             name: &machine.name,
             data: &machine.data,
             peer_url: &peer_url,
             client_url: &client_url,
             token: "scenario",
         };
-        let mut arguments = seat.arguments(initial, state);
+        let mut arguments = member_flags.arguments(initial, state);
         arguments.extend_from_slice(&self.server.flags);
         machine.process.set_arguments(arguments);
         machine.process.start()?;
@@ -172,14 +173,17 @@ impl Cluster {
 
     /// The member of a machine is gone with its disk; another one gets its place, its address and an empty folder, and is
     /// still to be launched.
-    pub fn replace(&mut self, place: usize) {
-        let old = &mut self.machines[place];
+    pub fn replace(&mut self, index: usize) {
+        let old = &mut self.machines[index];
         old.process.kill();
         let (host, disk, data) = (old.host.clone(), old.disk.clone(), old.data.clone());
         let _ = std::fs::remove_dir_all(data);
-        let is_dark = old.is_dark;
-        let machine = self.machine(host, disk);
-        self.machines[place] = Machine { is_dark, ..machine };
+        let is_powered_off = old.is_powered_off;
+        let machine = self.new_machine(host, disk);
+        self.machines[index] = Machine {
+            is_powered_off,
+            ..machine
+        };
     }
 
     /// How many machines there are.
@@ -188,51 +192,51 @@ impl Cluster {
     }
 
     /// What a member is called.
-    pub fn name(&self, place: usize) -> &str {
-        &self.machines[place].name
+    pub fn name(&self, index: usize) -> &str {
+        &self.machines[index].name
     }
 
     /// Where a member keeps its data.
-    pub fn data(&self, place: usize) -> &Path {
-        &self.machines[place].data
+    pub fn data(&self, index: usize) -> &Path {
+        &self.machines[index].data
     }
 
     /// What a member's process does.
-    pub fn state(&self, place: usize) -> State {
-        self.machines[place].state
+    pub fn state(&self, index: usize) -> State {
+        self.machines[index].state
     }
 
     /// Where a member listens for clients.
-    pub fn client_url(&self, place: usize) -> String {
-        format!("http://{}:2379", self.machines[place].host.address)
+    pub fn client_url(&self, index: usize) -> String {
+        format!("http://{}:2379", self.machines[index].host.address)
     }
 
     /// Where a member listens for members.
-    pub fn peer_url(&self, place: usize) -> String {
-        format!("http://{}:2380", self.machines[place].host.address)
+    pub fn peer_url(&self, index: usize) -> String {
+        format!("http://{}:2380", self.machines[index].host.address)
     }
 
     /// `kill -9`.
-    pub fn kill(&mut self, place: usize) {
-        let machine = &mut self.machines[place];
+    pub fn kill(&mut self, index: usize) {
+        let machine = &mut self.machines[index];
         machine.process.kill();
         machine.state = State::Down;
     }
 
     /// The machine is cut off from all others, and its process is killed.
-    pub fn go_dark(&mut self, place: usize) {
-        self.machines[place].is_dark = true;
-        self.join_ways();
-        self.kill(place);
+    pub fn power_off(&mut self, index: usize) {
+        self.machines[index].is_powered_off = true;
+        self.update_links();
+        self.kill(index);
     }
 
     /// Starts a process again, if it does not run.
-    pub fn restart(&mut self, place: usize) -> Result<(), String> {
-        if self.machines[place].is_dark {
-            self.machines[place].is_dark = false;
-            self.join_ways();
+    pub fn restart(&mut self, index: usize) -> Result<(), String> {
+        if self.machines[index].is_powered_off {
+            self.machines[index].is_powered_off = false;
+            self.update_links();
         }
-        let machine = &mut self.machines[place];
+        let machine = &mut self.machines[index];
         if machine.state == State::Down {
             machine.process.start()?;
             machine.state = State::Up;
@@ -241,8 +245,8 @@ impl Cluster {
     }
 
     /// SIGSTOP or SIGCONT.
-    pub fn pause(&mut self, place: usize, is_paused: bool) {
-        let machine = &mut self.machines[place];
+    pub fn pause(&mut self, index: usize, is_paused: bool) {
+        let machine = &mut self.machines[index];
         let (from, to, signal) = match is_paused {
             true => (State::Up, State::Paused, "-STOP"),
             false => (State::Paused, State::Up, "-CONT"),
@@ -254,85 +258,87 @@ impl Cluster {
     }
 
     /// Why a process has ended by itself; it is down from now on.
-    pub fn ended(&mut self, place: usize) -> Option<String> {
-        let machine = &mut self.machines[place];
+    pub fn poll_exit(&mut self, index: usize) -> Option<String> {
+        let machine = &mut self.machines[index];
         let status = machine
             .process
-            .ended()
+            .exit_status()
             .filter(|_| machine.state == State::Up)?;
-        let words = machine.process.last_words();
+        let reason = machine.process.exit_reason();
         machine.process.kill();
         machine.state = State::Down;
-        Some(format!("{} exited ({status}): {words}", machine.name))
+        Some(format!("{} exited ({status}): {reason}", machine.name))
     }
 
     /// Resets all connections of a machine.
-    pub fn reset_connections(&self, place: usize) -> Result<(), String> {
-        self.machines[place].host.reset_connections()
+    pub fn reset_connections(&self, index: usize) -> Result<(), String> {
+        self.machines[index].host.reset_connections()
     }
 
     /// Cuts ways between machines for a cause, or ends what it has cut.
-    pub fn cut(&mut self, cause: usize, ways: Option<BTreeSet<(usize, usize)>>) {
-        match ways {
-            Some(ways) => self.cuts.insert(cause, ways),
-            None => self.cuts.remove(&cause),
+    pub fn set_partition(&mut self, fault_id: usize, links: Option<BTreeSet<(usize, usize)>>) {
+        match links {
+            Some(links) => self.partitions.insert(fault_id, links),
+            None => self.partitions.remove(&fault_id),
         };
-        self.join_ways();
+        self.update_links();
     }
 
     /// Spoils the ways of a machine for a cause, or ends that.
-    pub fn spoil(&mut self, cause: usize, spoil: Option<(usize, Spoil)>) {
-        match spoil {
-            Some(spoil) => self.spoilt.insert(cause, spoil),
-            None => self.spoilt.remove(&cause),
+    pub fn set_link_fault(&mut self, fault_id: usize, fault: Option<(usize, LinkFault)>) {
+        match fault {
+            Some(fault) => self.link_faults.insert(fault_id, fault),
+            None => self.link_faults.remove(&fault_id),
         };
-        self.join_ways();
+        self.update_links();
     }
 
     /// From now on nothing is wrong with any way.
-    pub fn heal_ways(&mut self) {
-        self.cuts.clear();
-        self.spoilt.clear();
-        self.usual = Quality::default();
-        self.join_ways();
+    pub fn heal_network(&mut self) {
+        self.partitions.clear();
+        self.link_faults.clear();
+        self.base_quality = LinkQuality::default();
+        self.update_links();
     }
 
     /// Makes each way what it should be by all that is known.
-    fn join_ways(&self) {
+    fn update_links(&self) {
         for (from, machine) in self.machines.iter().enumerate() {
-            machine.host.hide(machine.is_dark);
+            machine.host.block_clients(machine.is_powered_off);
             for (to, other) in self.machines.iter().enumerate() {
                 if from == to {
                     continue;
                 }
-                let mut cuts = self.cuts.values();
-                let is_cut = cuts.any(|ways| ways.contains(&(from, to)));
-                if is_cut || machine.is_dark || other.is_dark {
-                    machine.host.cut_way_to(&other.host);
+                let mut partitions = self.partitions.values();
+                let is_cut = partitions.any(|links| links.contains(&(from, to)));
+                if is_cut || machine.is_powered_off || other.is_powered_off {
+                    machine.host.block_link_to(&other.host);
                 } else {
-                    machine.host.mend_way_to(&other.host);
+                    machine.host.unblock_link_to(&other.host);
                 }
-                let spoilt = self.spoilt.values();
-                let spoilt = spoilt.filter(|(place, _)| [from, to].contains(place));
-                let quality = spoilt.fold(self.usual, |quality, (_, spoil)| spoil.apply(quality));
-                machine.host.shape_way_to(&other.host, quality);
+                let link_faults = self.link_faults.values();
+                let link_faults = link_faults.filter(|(index, _)| [from, to].contains(index));
+                let quality = link_faults.fold(self.base_quality, |quality, (_, fault)| {
+                    fault.apply(quality)
+                });
+                machine.host.set_link_quality_to(&other.host, quality);
             }
         }
     }
 }
 
-impl Spoil {
-    fn apply(self, quality: Quality) -> Quality {
+impl LinkFault {
+    fn apply(self, quality: LinkQuality) -> LinkQuality {
         match self {
-            Self::Slow(times) => Quality {
-                delay: quality.delay.saturating_mul(times as u32),
+            Self::Slow(factor) => LinkQuality {
+                delay: quality.delay.saturating_mul(factor as u32),
                 ..quality
             },
-            Self::Lossy(loss_ppm) => Quality {
+            Self::Lossy(loss_ppm) => LinkQuality {
                 loss_ppm: quality.loss_ppm.max(loss_ppm),
                 ..quality
             },
-            Self::Narrow(bytes_per_second) => Quality {
+            Self::Narrow(bytes_per_second) => LinkQuality {
                 bytes_per_second,
                 ..quality
             },
@@ -351,10 +357,10 @@ impl Drop for Cluster {
     }
 }
 
-fn mount(folder: &Path, options: &str) -> Result<(), String> {
+fn mount(directory: &Path, options: &str) -> Result<(), String> {
     let output = Command::new("mount")
         .args(["-t", "tmpfs", "-o", options, "tmpfs"])
-        .arg(folder)
+        .arg(directory)
         .output()
         .map_err(|error| format!("mount: {error}"))?;
     match output.status.success() {
@@ -364,21 +370,21 @@ fn mount(folder: &Path, options: &str) -> Result<(), String> {
 }
 
 /// Bytes that files have on a file system of its own.
-fn used(folder: &Path) -> Result<u64, String> {
+fn used_bytes(directory: &Path) -> Result<u64, String> {
     let output = Command::new("df")
         .args(["--block-size=1", "--output=used"])
-        .arg(folder)
+        .arg(directory)
         .output()
         .map_err(|error| format!("df: {error}"))?;
     let text = String::from_utf8_lossy(&output.stdout);
-    let used = text
+    let bytes = text
         .lines()
         .nth(1)
         .and_then(|line| line.trim().parse().ok());
-    used.ok_or_else(|| {
+    bytes.ok_or_else(|| {
         format!(
             "cannot parse the output of df for {}: {text:?}",
-            folder.display()
+            directory.display()
         )
     })
 }

@@ -10,10 +10,12 @@
 #![forbid(unsafe_code)]
 
 pub mod cluster;
+mod compat;
 pub mod logs;
 pub mod network;
 pub mod operator;
-pub mod patience;
 pub mod process;
+pub mod retry;
 pub mod server;
 pub mod world;
+pub use self::compat::root::*;

@@ -11,24 +11,24 @@ use quorate_sim::disk::{DiskFaults, SimDisk};
 use quorate_sim::random::{Purpose, Stream};
 
 /// Frames are followed by zeros; a reader must see some.
-const ZEROS: usize = 4096;
+const PADDING_BYTES: usize = 4096;
 
 /// All entries that the log of a data directory holds. The files stay as they are: a copy is opened.
 pub fn read(data: &Path) -> Result<Vec<Entry>, String> {
     let options = wal::Options {
-        segment_bytes: ZEROS as u64,
+        segment_bytes: PADDING_BYTES as u64,
         ..wal::Options::default()
     };
-    let folder = data.join(&options.directory);
-    let fail = |error: &dyn std::fmt::Display| format!("{}: {error}", folder.display());
+    let directory = data.join(&options.directory);
+    let fail = |error: &dyn std::fmt::Display| format!("{}: {error}", directory.display());
     let faults = DiskFaults {
         torn_ppm: 0,
         capacity_bytes: None,
     };
     let mut disk = SimDisk::new(Stream::new(0, Purpose::Disk, 0), faults);
-    let made = disk.make_directory(&options.directory);
-    made.map_err(|error| fail(&error))?;
-    for file in fs::read_dir(&folder).map_err(|error| fail(&error))? {
+    let created = disk.make_directory(&options.directory);
+    created.map_err(|error| fail(&error))?;
+    for file in fs::read_dir(&directory).map_err(|error| fail(&error))? {
         let path = file.map_err(|error| fail(&error))?.path();
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         if !name.ends_with(".wal") {
@@ -39,7 +39,7 @@ pub fn read(data: &Path) -> Result<Vec<Entry>, String> {
             .iter()
             .rposition(|byte| *byte != 0)
             .map_or(0, |at| at + 1);
-        let length = (end + ZEROS).next_multiple_of(ZEROS);
+        let length = (end + PADDING_BYTES).next_multiple_of(PADDING_BYTES);
         let copied = disk
             .create(&format!("{}/{name}", options.directory), length as u64)
             .and_then(|mut copy| copy.write_at(0, &bytes[..end]));
@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_log_is_read_from_its_files_and_left_as_it_is() {
+    fn reading_returns_entries_and_leaves_the_wal_unchanged() {
         let faults = DiskFaults {
             torn_ppm: 0,
             capacity_bytes: None,
@@ -98,17 +98,17 @@ mod tests {
         log.append(&write).unwrap();
         log.sync().unwrap();
 
-        let folder = tempfile::tempdir().unwrap();
-        let files = folder.path().join(&options.directory);
+        let directory = tempfile::tempdir().unwrap();
+        let files = directory.path().join(&options.directory);
         fs::create_dir_all(&files).unwrap();
         for name in disk.list(&options.directory).unwrap() {
             let content = disk.read_file(&format!("{}/{name}", options.directory));
             fs::write(files.join(&name), content.unwrap()).unwrap();
         }
         let before: Vec<_> = fs::read_dir(&files).unwrap().collect();
-        assert_eq!(read(folder.path()).unwrap(), entries);
+        assert_eq!(read(directory.path()).unwrap(), entries);
         assert_eq!(fs::read_dir(&files).unwrap().count(), before.len());
-        let absent = read(&folder.path().join("nobody")).unwrap_err();
+        let absent = read(&directory.path().join("nobody")).unwrap_err();
         assert!(absent.contains("nobody/member/wal"), "{absent}");
     }
 }

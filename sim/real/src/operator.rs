@@ -13,10 +13,10 @@ use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::patience::{until, until_by_attempts};
+use crate::retry::{until, until_with_attempt_timeout};
 
 /// How long one member may take to answer before the next one is asked.
-const ANSWER: Duration = Duration::from_secs(2);
+const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A connection that is made when it is needed.
 pub fn channel(url: &str) -> Result<Channel, String> {
@@ -28,27 +28,27 @@ pub fn channel(url: &str) -> Result<Channel, String> {
         .connect_lazy())
 }
 
-fn text(url: &str) -> impl Fn(Status) -> String {
+fn describe_error(url: &str) -> impl Fn(Status) -> String {
     move |status| format!("{url}: {}", status.message())
 }
 
 /// Asks one member after the other, round and round.
-async fn ask_any<T>(
-    what: &str,
+async fn retry_on_any_member<T>(
+    description: &str,
     urls: &[String],
-    ask: impl AsyncFn(&str) -> Result<T, String>,
+    send: impl AsyncFn(&str) -> Result<T, String>,
 ) -> Result<T, String> {
-    let round = ANSWER * (u32::try_from(urls.len()).expect("a few members") + 1);
-    until_by_attempts(what, round, async || {
-        let mut last = "no member to send the request to".to_string();
+    let round_timeout = MEMBER_TIMEOUT * (u32::try_from(urls.len()).expect("a few members") + 1);
+    until_with_attempt_timeout(description, round_timeout, async || {
+        let mut last_error = "no member to send the request to".to_string();
         for url in urls {
-            match tokio::time::timeout(ANSWER, ask(url)).await {
+            match tokio::time::timeout(MEMBER_TIMEOUT, send(url)).await {
                 Ok(Ok(done)) => return Ok(done),
-                Ok(Err(error)) => last = error,
-                Err(_) => last = format!("{url}: no response within {ANSWER:?}"),
+                Ok(Err(error)) => last_error = error,
+                Err(_) => last_error = format!("{url}: no response within {MEMBER_TIMEOUT:?}"),
             }
         }
-        Err(last)
+        Err(last_error)
     })
     .await
 }
@@ -57,7 +57,10 @@ async fn ask_any<T>(
 pub async fn list(url: &str) -> Result<Vec<pb::Member>, String> {
     let mut client = ClusterClient::new(channel(url)?);
     let request = pb::MemberListRequest { linearizable: true };
-    let response = client.member_list(request).await.map_err(text(url))?;
+    let response = client
+        .member_list(request)
+        .await
+        .map_err(describe_error(url))?;
     Ok(response.into_inner().members)
 }
 
@@ -66,14 +69,14 @@ pub async fn add_learner(
     urls: &[String],
     peer_url: &str,
 ) -> Result<(u64, Vec<pb::Member>), String> {
-    let own = |members: &[pb::Member]| {
+    let find_learner = |members: &[pb::Member]| {
         let mut members = members.iter();
         let found = members.find(|member| member.peer_urls.iter().any(|url| url == peer_url));
         found.map(|member| member.id)
     };
-    ask_any("adding a learner", urls, async |url| {
+    retry_on_any_member("adding a learner", urls, async |url| {
         let members = list(url).await?;
-        if let Some(id) = own(&members) {
+        if let Some(id) = find_learner(&members) {
             return Ok((id, members));
         }
         let mut client = ClusterClient::new(channel(url)?);
@@ -81,9 +84,12 @@ pub async fn add_learner(
             peer_urls: vec![peer_url.to_string()],
             is_learner: true,
         };
-        let response = client.member_add(request).await.map_err(text(url))?;
+        let response = client
+            .member_add(request)
+            .await
+            .map_err(describe_error(url))?;
         let members = response.into_inner().members;
-        let id = own(&members).ok_or("the new member is missing from the member list")?;
+        let id = find_learner(&members).ok_or("the new member is missing from the member list")?;
         Ok((id, members))
     })
     .await
@@ -91,11 +97,11 @@ pub async fn add_learner(
 
 /// Makes a learner a voter, as soon as it is in sync.
 pub async fn promote(urls: &[String], id: u64) -> Result<(), String> {
-    ask_any("promoting a learner", urls, async |url| {
+    retry_on_any_member("promoting a learner", urls, async |url| {
         let mut client = ClusterClient::new(channel(url)?);
         match client.member_promote(pb::MemberPromoteRequest { id }).await {
             Err(status) if !status.message().ends_with("only promote a learner member") => {
-                Err(text(url)(status))
+                Err(describe_error(url)(status))
             }
             _ => Ok(()),
         }
@@ -105,11 +111,11 @@ pub async fn promote(urls: &[String], id: u64) -> Result<(), String> {
 
 /// Removes a member.
 pub async fn remove(urls: &[String], id: u64) -> Result<(), String> {
-    ask_any("removing a member", urls, async |url| {
+    retry_on_any_member("removing a member", urls, async |url| {
         let mut client = ClusterClient::new(channel(url)?);
         match client.member_remove(pb::MemberRemoveRequest { id }).await {
             Err(status) if !status.message().ends_with("member not found") => {
-                Err(text(url)(status))
+                Err(describe_error(url)(status))
             }
             _ => Ok(()),
         }
@@ -121,16 +127,16 @@ pub async fn remove(urls: &[String], id: u64) -> Result<(), String> {
 pub async fn status(url: &str) -> Result<pb::StatusResponse, String> {
     let mut client = MaintenanceClient::new(channel(url)?);
     let response = client.status(pb::StatusRequest {}).await;
-    Ok(response.map_err(text(url))?.into_inner())
+    Ok(response.map_err(describe_error(url))?.into_inner())
 }
 
 /// The id of the member that leads, by its own word.
 pub async fn leader(urls: &[String]) -> Result<u64, String> {
-    ask_any("waiting for a leader", urls, async |url| {
+    retry_on_any_member("waiting for a leader", urls, async |url| {
         let status = status(url).await?;
-        let own = status.header.map_or(0, |header| header.member_id);
-        if own != 0 && own == status.leader {
-            return Ok(own);
+        let member_id = status.header.map_or(0, |header| header.member_id);
+        if member_id != 0 && member_id == status.leader {
+            return Ok(member_id);
         }
         Err(format!("{url} is not the leader"))
     })
@@ -139,14 +145,17 @@ pub async fn leader(urls: &[String]) -> Result<u64, String> {
 
 /// Gives the leadership to a member.
 pub async fn move_leader(urls: &[String], target_id: u64) -> Result<(), String> {
-    ask_any("transferring leadership", urls, async |url| {
+    retry_on_any_member("transferring leadership", urls, async |url| {
         let status = status(url).await?;
         if status.leader == target_id {
             return Ok(());
         }
         let mut client = MaintenanceClient::new(channel(url)?);
         let request = pb::MoveLeaderRequest { target_id };
-        client.move_leader(request).await.map_err(text(url))?;
+        client
+            .move_leader(request)
+            .await
+            .map_err(describe_error(url))?;
         Ok(())
     })
     .await
@@ -154,7 +163,7 @@ pub async fn move_leader(urls: &[String], target_id: u64) -> Result<(), String> 
 
 /// The revision of the newest write.
 pub async fn revision(urls: &[String]) -> Result<i64, String> {
-    ask_any("waiting for a linearizable read", urls, read).await
+    retry_on_any_member("waiting for a linearizable read", urls, read).await
 }
 
 /// A linearizable read by one member; the revision that it was answered from.
@@ -164,7 +173,7 @@ pub async fn read(url: &str) -> Result<i64, String> {
         key: "probe".into(),
         ..Default::default()
     };
-    let response = client.range(get).await.map_err(text(url))?;
+    let response = client.range(get).await.map_err(describe_error(url))?;
     let header = response.into_inner().header;
     Ok(header.map_or(0, |header| header.revision))
 }
@@ -177,14 +186,14 @@ pub async fn put(url: &str, key: &str, value: &[u8]) -> Result<i64, String> {
         value: value.to_vec().into(),
         ..Default::default()
     };
-    let response = client.put(put).await.map_err(text(url))?;
+    let response = client.put(put).await.map_err(describe_error(url))?;
     let header = response.into_inner().header;
     Ok(header.map_or(0, |header| header.revision))
 }
 
 /// Forgets what was before a revision, everywhere.
 pub async fn compact(urls: &[String], revision: i64) -> Result<(), String> {
-    ask_any("compacting", urls, async |url| {
+    retry_on_any_member("compacting", urls, async |url| {
         let mut client = KvClient::new(channel(url)?);
         let request = pb::CompactionRequest {
             revision,
@@ -192,7 +201,7 @@ pub async fn compact(urls: &[String], revision: i64) -> Result<(), String> {
         };
         match client.compact(request).await {
             Err(status) if !status.message().ends_with("has been compacted") => {
-                Err(text(url)(status))
+                Err(describe_error(url)(status))
             }
             _ => Ok(()),
         }
@@ -205,23 +214,25 @@ pub async fn defragment(url: &str) -> Result<(), String> {
     until("defragmenting a member", async || {
         let mut client = MaintenanceClient::new(channel(url)?);
         let done = client.defragment(pb::DefragmentRequest {}).await;
-        done.map(|_| ()).map_err(text(url))
+        done.map(|_| ()).map_err(describe_error(url))
     })
     .await
 }
 
 /// The alarms that are raised.
 pub async fn alarms(urls: &[String]) -> Result<Vec<pb::AlarmMember>, String> {
-    ask_any("listing alarms", urls, async |url| {
+    retry_on_any_member("listing alarms", urls, async |url| {
         alarm(url, AlarmAction::Get, pb::AlarmMember::default()).await
     })
     .await
 }
 
 /// Ends one alarm.
-pub async fn disarm(urls: &[String], which: pb::AlarmMember) -> Result<(), String> {
-    ask_any("disarming an alarm", urls, async |url| {
-        alarm(url, AlarmAction::Deactivate, which).await.map(|_| ())
+pub async fn disarm(urls: &[String], target: pb::AlarmMember) -> Result<(), String> {
+    retry_on_any_member("disarming an alarm", urls, async |url| {
+        alarm(url, AlarmAction::Deactivate, target)
+            .await
+            .map(|_| ())
     })
     .await
 }
@@ -229,15 +240,15 @@ pub async fn disarm(urls: &[String], which: pb::AlarmMember) -> Result<(), Strin
 async fn alarm(
     url: &str,
     action: AlarmAction,
-    which: pb::AlarmMember,
+    target: pb::AlarmMember,
 ) -> Result<Vec<pb::AlarmMember>, String> {
     let mut client = MaintenanceClient::new(channel(url)?);
     let request = pb::AlarmRequest {
         action: action as i32,
-        member_id: which.member_id,
-        alarm: which.alarm,
+        member_id: target.member_id,
+        alarm: target.alarm,
     };
-    let response = client.alarm(request).await.map_err(text(url))?;
+    let response = client.alarm(request).await.map_err(describe_error(url))?;
     Ok(response.into_inner().alarms)
 }
 
@@ -260,7 +271,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_member_is_told_its_own_name_and_those_of_the_others() {
+    fn initial_cluster_includes_the_new_members_name() {
         let member = |id, name: &str, url: &str| pb::Member {
             id,
             name: name.into(),

@@ -26,9 +26,9 @@ impl Process {
     }
 
     /// Which program it is from its next start on, run where the one before was.
-    pub fn set_program(&mut self, program: &Path) {
+    pub fn set_binary(&mut self, binary: &Path) {
         let last = self.command.last_mut().expect("a process has a program");
-        *last = program.to_string_lossy().into_owned();
+        *last = binary.to_string_lossy().into_owned();
     }
 
     /// What it is started with from now on.
@@ -37,7 +37,7 @@ impl Process {
     }
 
     /// It is run by this command from now on.
-    pub fn run_by(&mut self, command: &[String]) {
+    pub fn wrap_with(&mut self, command: &[String]) {
         self.command.splice(0..0, command.iter().cloned());
     }
 
@@ -55,14 +55,14 @@ impl Process {
             .append(true)
             .open(&self.log)
             .map_err(fail)?;
-        let errors = log.try_clone().map_err(fail)?;
+        let stderr = log.try_clone().map_err(fail)?;
         let mut command = Command::new(&self.command[0]);
         command
             .args(&self.command[1..])
             .args(&self.arguments)
             .stdin(Stdio::null())
             .stdout(log)
-            .stderr(errors);
+            .stderr(stderr);
         self.child = Some(command.spawn().map_err(fail)?);
         Ok(())
     }
@@ -95,17 +95,17 @@ impl Process {
     }
 
     /// How it ended, if it was started and has ended by itself or by a signal.
-    pub fn ended(&mut self) -> Option<ExitStatus> {
+    pub fn exit_status(&mut self) -> Option<ExitStatus> {
         self.child
             .as_mut()
             .and_then(|child| child.try_wait().ok().flatten())
     }
 
     /// Why it has ended, by its own log: the last line about a panic or what is fatal, or else about an error.
-    pub fn last_words(&self) -> String {
+    pub fn exit_reason(&self) -> String {
         let text = std::fs::read(&self.log).unwrap_or_default();
         let text = String::from_utf8_lossy(&text);
-        let last = |is: &dyn Fn(&str) -> bool| text.lines().rev().find(|line| is(line));
+        let last = |matches: &dyn Fn(&str) -> bool| text.lines().rev().find(|line| matches(line));
         let found = last(&|line| {
             line.starts_with("panic: ")
                 || line.contains("panicked at")

@@ -1,5 +1,6 @@
 //! A server's program, and how a member of it is told its name and addresses: by etcd's classic flags.
 
+pub use crate::compat::server::*;
 use std::path::{Path, PathBuf};
 
 /// A server program.
@@ -15,7 +16,7 @@ pub struct Server {
 
 /// Where a member is, and what it belongs to.
 #[derive(Clone, Copy, Debug)]
-pub struct Seat<'a> {
+pub struct MemberFlags<'a> {
     /// Its name.
     pub name: &'a str,
     /// Its data directory.
@@ -50,7 +51,7 @@ impl Server {
     }
 }
 
-impl Seat<'_> {
+impl MemberFlags<'_> {
     /// The flags of a member. `initial_cluster` lists it with the others, as `NAME=URL,NAME=URL`; `state` is `new` or
     /// `existing`.
     pub fn arguments(&self, initial_cluster: &str, state: &str) -> Vec<String> {
@@ -65,8 +66,8 @@ impl Seat<'_> {
             ("--initial-cluster", initial_cluster),
             ("--initial-cluster-state", state),
         ];
-        let words = flags.into_iter();
-        words
+        let pairs = flags.into_iter();
+        pairs
             .flat_map(|(flag, value)| [flag.to_owned(), value.to_owned()])
             .collect()
     }

@@ -17,16 +17,16 @@ pub(crate) struct Row {
 pub(crate) struct Cell {
     pub(crate) verdict: String,
     /// What does not hold, and what shows it.
-    pub(crate) violated: Option<String>,
+    pub(crate) failure: Option<String>,
 }
 
 impl Cell {
-    pub(crate) fn of(report: &Value) -> Self {
+    pub(crate) fn from_report(report: &Value) -> Self {
         let text = |name: &str| report[name].as_str().unwrap_or_default();
         if report["verdict"] == "pass" {
             return Self {
                 verdict: "passed".to_owned(),
-                violated: None,
+                failure: None,
             };
         }
         let (server, checker) = (text("server"), text("checker"));
@@ -37,7 +37,7 @@ impl Cell {
         };
         Self {
             verdict: format!("FAILED {checker}"),
-            violated: Some(format!(
+            failure: Some(format!(
                 "on {server}: {}{report}",
                 describe(checker, message)
             )),
@@ -47,7 +47,7 @@ impl Cell {
     pub(crate) fn skipped(reason: &str) -> Self {
         Self {
             verdict: format!("skipped: {reason}"),
-            violated: None,
+            failure: None,
         }
     }
 }
@@ -76,16 +76,16 @@ pub(crate) fn print(rows: &[Row], servers: &[&str]) {
         println!("{:<36}        skipped: {reason}", row.name);
     }
     for row in &run {
-        for violated in row.cells.iter().filter_map(|cell| cell.violated.as_ref()) {
-            println!("\n{}, seed {}, {violated}", row.name, row.seed);
+        for failure in row.cells.iter().filter_map(|cell| cell.failure.as_ref()) {
+            println!("\n{}, seed {}, {failure}", row.name, row.seed);
         }
     }
-    let holds = |column: usize| {
+    let passed = |column: usize| {
         let cells = run.iter().filter_map(|row| row.cells.get(column));
         cells.filter(|cell| cell.verdict == "passed").count()
     };
     let sums = titles.iter().enumerate();
-    let sums = sums.map(|(column, title)| format!("{} passed on {title}", holds(column)));
+    let sums = sums.map(|(column, title)| format!("{} passed on {title}", passed(column)));
     let sums = sums.collect::<Vec<_>>().join(", ");
     println!(
         "\n{} scenarios: {}, {} skipped",

@@ -12,7 +12,7 @@ fn run(arguments: &[&str]) -> Output {
 }
 
 #[test]
-fn what_real_machines_cannot_do_is_skipped_with_the_reason() {
+fn unsupported_scenarios_are_skipped_with_a_reason() {
     let output = run(&["torn-wal-tail", "clocks-and-leases", "--binary", "/bin/sh"]);
     let text = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success(), "{output:?}");
@@ -26,7 +26,7 @@ fn what_real_machines_cannot_do_is_skipped_with_the_reason() {
 }
 
 #[test]
-fn what_is_not_there_is_named() {
+fn missing_binary_or_scenario_is_named_in_the_error() {
     for (arguments, named) in [
         (["leader-isolated", "--binary", "/no/server"], "/no/server"),
         (["no-scenario", "--binary", "/bin/sh"], "no-scenario"),

@@ -13,9 +13,9 @@ use clap::{Parser, Subcommand};
 use quorate_server::simulated::EXITED;
 use serde_json::{Value, json};
 
-use crate::options::{FAULTS, Options};
+use crate::options::{FAULTS_KEY, Options};
 use crate::run::{Report, run};
-use crate::subjects::Subjects;
+use crate::subjects::RunList;
 
 /// Real time after which a run counts as hanging.
 const WALL_MAX: Duration = Duration::from_secs(300);
@@ -30,11 +30,11 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 )]
 struct Arguments {
     #[command(subcommand)]
-    command: Wanted,
+    command: Action,
 }
 
 #[derive(Subcommand)]
-enum Wanted {
+enum Action {
     /// Run a range of seeds.
     Run {
         /// Scenarios to run: files, directories, or names of files in scenarios/. Without any, the
@@ -91,22 +91,22 @@ fn seeds(text: &str) -> Result<(u64, u64), String> {
 /// Runs the command.
 pub fn main() -> ExitCode {
     match Arguments::parse().command {
-        Wanted::Run {
+        Action::Run {
             scenarios,
             seeds,
             jobs,
             json,
-        } => match Subjects::find(&scenarios, seeds) {
+        } => match RunList::find(&scenarios, seeds) {
             Ok(subjects) => run_all(&subjects, jobs, json),
-            Err(error) => misused(&error),
+            Err(error) => usage_error(&error),
         },
-        Wanted::Repro { seed, scenario } => one(seed, scenario.as_deref(), true),
-        Wanted::One {
+        Action::Repro { seed, scenario } => one(seed, scenario.as_deref(), true),
+        Action::One {
             seed,
             scenario,
             verbose,
         } => one(seed, scenario.as_deref(), verbose),
-        Wanted::CheckDeterminism { seeds, jobs } => check_determinism(seeds, jobs),
+        Action::CheckDeterminism { seeds, jobs } => check_determinism(seeds, jobs),
     }
 }
 
@@ -114,7 +114,7 @@ pub fn main() -> ExitCode {
 fn one(seed: u64, scenario: Option<&str>, verbose: bool) -> ExitCode {
     let options = match options_of(seed, scenario) {
         Ok(options) => options,
-        Err(error) => return misused(&error),
+        Err(error) => return usage_error(&error),
     };
     let panicked = catch_panics();
     if std::env::var_os("RUST_LOG").is_some() {
@@ -128,8 +128,8 @@ fn one(seed: u64, scenario: Option<&str>, verbose: bool) -> ExitCode {
         std::process::exit(1);
     });
     // A fresh thread, whose hash maps take their keys from the seed.
-    let ran = std::thread::spawn(move || run(seed, options, verbose)).join();
-    let line = match &ran {
+    let result = std::thread::spawn(move || run(seed, options, verbose)).join();
+    let line = match &result {
         Ok(report) => describe(seed, report),
         Err(_) => {
             let what = panicked.lock().map(|text| text.clone()).unwrap_or_default();
@@ -137,18 +137,18 @@ fn one(seed: u64, scenario: Option<&str>, verbose: bool) -> ExitCode {
         }
     };
     println!("{line}");
-    let holds = line["verdict"] == "ok";
-    if !holds && verbose {
+    let passed = line["verdict"] == "ok";
+    if !passed && verbose {
         println!("Reproduce: {}", repro(seed, scenario));
     }
-    if holds {
+    if passed {
         ExitCode::SUCCESS
     } else {
         ExitCode::FAILURE
     }
 }
 
-fn misused(error: &str) -> ExitCode {
+fn usage_error(error: &str) -> ExitCode {
     eprintln!("{error}");
     ExitCode::from(2)
 }
@@ -212,27 +212,27 @@ fn describe(seed: u64, report: &Report) -> Value {
 }
 
 /// Runs one seed in a process of its own.
-fn child(seed: u64, scenario: Option<&str>) -> Value {
-    let began = Instant::now();
-    let program = std::env::current_exe().expect("this program has a path");
-    let ran = Command::new(program)
+fn run_in_child(seed: u64, scenario: Option<&str>) -> Value {
+    let start = Instant::now();
+    let binary = std::env::current_exe().expect("this program has a path");
+    let result = Command::new(binary)
         .args(["one", &seed.to_string()])
         .args(scenario)
         .output();
-    let output = ran.expect("this program can be started again");
+    let output = result.expect("this program can be started again");
     let text = String::from_utf8_lossy(&output.stdout);
     let last = text.lines().last().unwrap_or_default();
     let mut line: Value = serde_json::from_str(last).unwrap_or_else(|_| {
-        let words = String::from_utf8_lossy(&output.stderr).into_owned();
-        json!({"seed": seed, "verdict": "violated", "property": "process", "detail": words})
+        let parts = String::from_utf8_lossy(&output.stderr).into_owned();
+        json!({"seed": seed, "verdict": "violated", "property": "process", "detail": parts})
     });
     line["scenario"] = json!(scenario);
-    line["wall_seconds"] = json!(began.elapsed().as_secs_f64());
+    line["wall_seconds"] = json!(start.elapsed().as_secs_f64());
     line
 }
 
 /// Gives each seed to `work`, `jobs` at once.
-fn for_all(seeds: (u64, u64), jobs: usize, work: impl Fn(u64) + Sync) {
+fn for_each_seed(seeds: (u64, u64), jobs: usize, work: impl Fn(u64) + Sync) {
     let next = AtomicU64::new(seeds.0);
     std::thread::scope(|scope| {
         for _ in 0..jobs.max(1) {
@@ -250,9 +250,9 @@ fn for_all(seeds: (u64, u64), jobs: usize, work: impl Fn(u64) + Sync) {
 }
 
 /// What many runs came to.
-struct Sum {
-    began: Instant,
-    spoke: Instant,
+struct Totals {
+    start: Instant,
+    last_progress: Instant,
     runs: u64,
     /// The command that shows each failure again, and what it was.
     failed: Vec<(String, String)>,
@@ -262,7 +262,7 @@ struct Sum {
     faults: BTreeMap<String, u64>,
 }
 
-impl Sum {
+impl Totals {
     fn add(&mut self, line: &Value, as_json: bool) {
         self.runs += 1;
         self.sim_seconds += line["sim_seconds"].as_f64().unwrap_or_default();
@@ -286,15 +286,15 @@ impl Sum {
             eprintln!("seed {seed} failed: {what}\n  Reproduce: {again}");
             self.failed.push((again, what));
         }
-        if self.spoke.elapsed() > PROGRESS_INTERVAL {
-            self.spoke = Instant::now();
+        if self.last_progress.elapsed() > PROGRESS_INTERVAL {
+            self.last_progress = Instant::now();
             let (runs, failed) = (self.runs, self.failed.len());
             eprintln!("{runs} runs, {failed} failed, {:.2} seeds/s", self.speed());
         }
     }
 
     fn speed(&self) -> f64 {
-        self.runs as f64 / self.began.elapsed().as_secs_f64()
+        self.runs as f64 / self.start.elapsed().as_secs_f64()
     }
 
     fn end(&self) {
@@ -303,15 +303,15 @@ impl Sum {
             self.runs,
             self.failed.len(),
             self.sim_seconds,
-            self.began.elapsed().as_secs_f64(),
+            self.start.elapsed().as_secs_f64(),
             self.speed()
         );
         let list = |title: &str, counts: &BTreeMap<String, u64>| {
-            let words: Vec<_> = counts
+            let parts: Vec<_> = counts
                 .iter()
                 .map(|(name, n)| format!("{name} {n}"))
                 .collect();
-            println!("{title}: {}", words.join(", "));
+            println!("{title}: {}", parts.join(", "));
         };
         list("counts", &self.counts);
         list("faults", &self.faults);
@@ -323,36 +323,36 @@ impl Sum {
     }
 }
 
-fn run_all(subjects: &Subjects, jobs: usize, as_json: bool) -> ExitCode {
-    let sum = Mutex::new(Sum {
-        began: Instant::now(),
-        spoke: Instant::now(),
+fn run_all(subjects: &RunList, jobs: usize, as_json: bool) -> ExitCode {
+    let totals = Mutex::new(Totals {
+        start: Instant::now(),
+        last_progress: Instant::now(),
         runs: 0,
         failed: Vec::new(),
         sim_seconds: 0.0,
         counts: BTreeMap::new(),
         facts: BTreeMap::new(),
-        faults: FAULTS
+        faults: FAULTS_KEY
             .iter()
             .map(|(_, name)| ((*name).to_owned(), 0))
             .collect(),
     });
     let runs = &subjects.runs;
-    for_all((0, runs.len() as u64), jobs, |number| {
+    for_each_seed((0, runs.len() as u64), jobs, |number| {
         let (seed, file) = &runs[number as usize];
-        let line = child(*seed, file.as_deref());
-        sum.lock().expect("no thread panics").add(&line, as_json);
+        let line = run_in_child(*seed, file.as_deref());
+        totals.lock().expect("no thread panics").add(&line, as_json);
     });
-    let sum = sum.into_inner().expect("no thread panics");
+    let totals = totals.into_inner().expect("no thread panics");
     if !as_json {
-        sum.end();
-        subjects.tell_skipped();
+        totals.end();
+        subjects.print_skipped();
     }
-    let absent = subjects.never_injected(&sum.faults);
+    let absent = subjects.never_injected(&totals.faults);
     for fault in &absent {
         eprintln!("fault {fault} was never injected");
     }
-    if sum.failed.is_empty() && absent.is_empty() {
+    if totals.failed.is_empty() && absent.is_empty() {
         ExitCode::SUCCESS
     } else {
         ExitCode::FAILURE
@@ -361,8 +361,8 @@ fn run_all(subjects: &Subjects, jobs: usize, as_json: bool) -> ExitCode {
 
 fn check_determinism(seeds: (u64, u64), jobs: usize) -> ExitCode {
     let differing = Mutex::new(Vec::new());
-    for_all(seeds, jobs, |seed| {
-        let (one, other) = (child(seed, None), child(seed, None));
+    for_each_seed(seeds, jobs, |seed| {
+        let (one, other) = (run_in_child(seed, None), run_in_child(seed, None));
         let hash = |line: &Value| line["trace_hash"].as_str().map(str::to_owned);
         if hash(&one).is_none() || hash(&one) != hash(&other) {
             differing.lock().expect("no thread panics").push(seed);
@@ -387,13 +387,13 @@ fn check_determinism(seeds: (u64, u64), jobs: usize) -> ExitCode {
 
 /// The first line in which two traces of a seed differ.
 fn first_difference(seed: u64) -> String {
-    let program = std::env::current_exe().expect("this program has a path");
+    let binary = std::env::current_exe().expect("this program has a path");
     let trace = || {
-        let mut command = Command::new(&program);
-        let ran = command
+        let mut command = Command::new(&binary);
+        let result = command
             .args(["one", &seed.to_string(), "--verbose"])
             .output();
-        let output = ran.expect("this program can be started again");
+        let output = result.expect("this program can be started again");
         String::from_utf8_lossy(&output.stdout).into_owned()
     };
     let (one, other) = (trace(), trace());

@@ -88,7 +88,7 @@ fn configuration(machine: usize, options: &Options) -> Config {
 }
 
 /// The life of a member's process.
-async fn live(machine: usize) {
+async fn supervise(machine: usize) {
     // A fuse may blow while it starts: then the power comes back, and it starts again.
     while !start(machine).await {
         tokio::time::sleep(Duration::from_secs(1)).await;
@@ -101,7 +101,7 @@ async fn start(machine: usize) -> bool {
     NetSim::current().reset_node(madsim::plugin::node());
     let (config, tuning, disk) = world::with(|world| {
         let disk = &world.disks[machine];
-        let disk = if disk.is_dark() {
+        let disk = if disk.is_powered_off() {
             disk.lose_power()
         } else {
             disk.crash()
@@ -118,10 +118,10 @@ async fn start(machine: usize) -> bool {
             true
         }
         // The fault is ours: an operator starts the process again.
-        Err(_) if world::with(|world| world.disks[machine].is_dark()) => false,
+        Err(_) if world::with(|world| world.disks[machine].is_powered_off()) => false,
         Err(error) if error.to_string().ends_with("input/output error") => false,
         // A sector that is half written is damage: it is refused, and an operator repairs it.
-        Err(error) if world::with(|world| world.disks[machine].is_spoilt()) => {
+        Err(error) if world::with(|world| world.disks[machine].is_corrupted()) => {
             world::note(|| format!("m{machine} refuses to start from its damaged disk: {error}"));
             world::with(|world| {
                 world.disks[machine].repair();
@@ -131,7 +131,7 @@ async fn start(machine: usize) -> bool {
         }
         Err(error) => {
             let detail = format!("m{machine} cannot start: {error}");
-            world::violated(Violation::new("converge.live", detail));
+            world::failure(Violation::new("converge.live", detail));
             true
         }
     }
@@ -152,7 +152,7 @@ impl Cluster {
                     .ip(ip)
                     .cores(cores)
                     .restart_on_panic_matching(EXITED)
-                    .init(move || live(machine))
+                    .init(move || supervise(machine))
                     .build();
                 machines::add(node.id());
                 let state = State::Up;
@@ -173,14 +173,14 @@ impl Cluster {
     /// Starts a client on a machine of its own.
     pub fn add_client<F: Future<Output = ()> + 'static>(
         &mut self,
-        life: impl Fn() -> F + Send + Sync + 'static,
+        task: impl Fn() -> F + Send + Sync + 'static,
     ) {
         let number = self.clients.len();
         let node = Handle::current()
             .create_node()
             .name(format!("c{number}"))
             .ip(client_ip(number))
-            .init(life)
+            .init(task)
             .build();
         self.clients.push(node);
     }
@@ -202,7 +202,7 @@ impl Cluster {
     /// Kills a process. The system closes its connections.
     pub fn kill(&mut self, machine: usize) {
         world::note(|| format!("m{machine} is killed"));
-        self.go_down(machine);
+        self.kill_node(machine);
     }
 
     /// Takes a machine's power: its peers hear nothing of it.
@@ -210,11 +210,11 @@ impl Cluster {
         world::note(|| format!("m{machine} loses power"));
         let ip = self.members[machine].ip;
         network::silence(|one, other| one.ip() == ip || other.ip() == ip);
-        self.go_down(machine);
+        self.kill_node(machine);
         world::with(|world| world.disks[machine] = world.disks[machine].lose_power());
     }
 
-    fn go_down(&mut self, machine: usize) {
+    fn kill_node(&mut self, machine: usize) {
         Handle::current().kill(self.id(machine));
         self.members[machine].state = State::Down;
     }

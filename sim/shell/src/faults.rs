@@ -6,19 +6,19 @@ use madsim::net::NetSim;
 use quorate_net::rt::simulated as network;
 use quorate_sim::plan::Target;
 use quorate_sim::random::{Purpose, Stream};
-use quorate_sim_clients::plan::{Blind, Plan};
+use quorate_sim_clients::plan::{EmptyView, Plan};
 use tokio::time::{Instant, sleep};
 
+use crate::active::{Repair, TransferGuard};
 use crate::cluster::Cluster;
-use crate::inflict::{self, inflict};
-use crate::ongoing::{Ongoing, Repair};
+use crate::inject::{self, inflict};
 use crate::options::{Fault, Options};
 use crate::world;
 
 /// The faults of a run.
 pub struct Faults {
     options: Options,
-    ongoing: Ongoing,
+    ongoing: TransferGuard,
     plan: Plan,
 }
 
@@ -28,8 +28,8 @@ impl Faults {
         Self {
             plan: Plan::new(options.plan.clone()),
             options,
-            ongoing: Ongoing {
-                draw: Stream::new(seed, Purpose::Faults, 0),
+            ongoing: TransferGuard {
+                rng: Stream::new(seed, Purpose::Faults, 0),
                 repairs: Vec::new(),
             },
         }
@@ -38,73 +38,76 @@ impl Faults {
     /// Lets things go wrong until the time of safety is over.
     pub async fn rage(&mut self, cluster: &mut Cluster) {
         let end = Instant::now() + self.options.safety;
-        let begun = Instant::now();
+        let start = Instant::now();
         // As good as never.
-        let mean = self.options.fault_every.unwrap_or(4 * self.options.safety);
-        let mut next = match self.options.fault_every {
-            Some(mean) => begun + self.soon(mean),
+        let mean = self
+            .options
+            .fault_interval
+            .unwrap_or(4 * self.options.safety);
+        let mut next = match self.options.fault_interval {
+            Some(mean) => start + self.sample_interval(mean),
             None => end,
         };
         while Instant::now() < end && world::with(|world| world.violation().is_none()) {
-            self.take_power(cluster);
+            self.power_off_crashed(cluster);
             self.repair(cluster, false);
-            self.follow_plan(cluster, begun).await;
+            self.follow_plan(cluster, start).await;
             if Instant::now() >= next {
-                next = Instant::now() + self.soon(mean);
+                next = Instant::now() + self.sample_interval(mean);
                 if let Some(fault) = self.choose() {
-                    self.strike(cluster, fault);
+                    self.inject_next_fault(cluster, fault);
                 }
             }
             sleep(Duration::from_millis(10)).await;
         }
         if self.options.final_blackout {
-            self.strike(cluster, Fault::Blackout);
+            self.inject_next_fault(cluster, Fault::Blackout);
         }
     }
 
     /// Begins what is due of the plan.
-    async fn follow_plan(&mut self, cluster: &mut Cluster, begun: Instant) {
-        while let Some(number) = self.plan.due(begun.elapsed(), &Blind) {
-            self.begin(number, cluster, begun.elapsed()).await;
+    async fn follow_plan(&mut self, cluster: &mut Cluster, start: Instant) {
+        while let Some(number) = self.plan.due(start.elapsed(), &EmptyView) {
+            self.begin(number, cluster, start.elapsed()).await;
         }
     }
 
     async fn begin(&mut self, number: usize, cluster: &mut Cluster, now: Duration) {
         let fault = self.plan.fault(number).clone();
         let leader = match fault.target {
-            Target::Leader | Target::Follower => inflict::leader(cluster).await,
+            Target::Leader | Target::Follower => inject::leader(cluster).await,
             _ => None,
         };
-        let draw = &mut self.ongoing.draw;
-        let target = self.plan.target(number, cluster.members(), leader, draw);
+        let rng = &mut self.active.rng;
+        let target = self.plan.target(number, cluster.members(), leader, rng);
         self.plan.begin(number, now, target);
-        let is_there = cluster.is_up(target) && !cluster.has_ended(target);
-        if !is_there && inflict::needs_process(&fault.kind) {
+        let is_running = cluster.is_up(target) && !cluster.has_ended(target);
+        if !is_running && inject::needs_process(&fault.kind) {
             return;
         }
         world::note(|| format!("{} at m{target}: {:?}", fault.name, fault.kind));
         world::with(|world| *world.faults.entry(fault.kind.name()).or_default() += 1);
         let length = Duration::from_nanos(fault.until.latest_ns());
-        inflict(&fault.kind, target, length, &mut self.ongoing, cluster);
+        inflict(&fault.kind, target, length, &mut self.active, cluster);
     }
 
     /// Ends everything that is wrong. Stopped processes may need a moment: call it until it says that all is well.
     pub fn heal(&mut self, cluster: &mut Cluster) -> bool {
-        self.take_power(cluster);
+        self.power_off_crashed(cluster);
         self.repair(cluster, true);
         network::give_up_silent();
         world::with(|world| {
             world.disks.iter().for_each(|disk| {
-                if !disk.is_dark() {
+                if !disk.is_powered_off() {
                     disk.heal();
                 }
             });
-            self.ongoing.repairs.is_empty() && world.disks.iter().all(|disk| !disk.is_dark())
+            self.active.repairs.is_empty() && world.disks.iter().all(|disk| !disk.is_powered_off())
         })
     }
 
-    fn soon(&mut self, mean: Duration) -> Duration {
-        Duration::from_nanos(self.ongoing.draw.with_tail(mean.as_nanos() as u64))
+    fn sample_interval(&mut self, mean: Duration) -> Duration {
+        Duration::from_nanos(self.active.rng.with_tail(mean.as_nanos() as u64))
     }
 
     fn choose(&mut self) -> Option<Fault> {
@@ -112,23 +115,23 @@ impl Faults {
         if total == 0 {
             return None;
         }
-        let mut place = self.ongoing.draw.below(total);
+        let mut remaining = self.active.rng.below(total);
         for (fault, weight) in &self.options.faults {
-            if place < *weight {
+            if remaining < *weight {
                 return Some(*fault);
             }
-            place -= weight;
+            remaining -= weight;
         }
         unreachable!("the weights add up")
     }
 
-    fn later(&mut self, least_ms: u64, most_ms: u64, repair: Repair) {
-        let after = Duration::from_millis(self.ongoing.draw.between(least_ms, most_ms));
-        self.ongoing.repairs.push((Instant::now() + after, repair));
+    fn later(&mut self, min_ms: u64, max_ms: u64, repair: Repair) {
+        let after = Duration::from_millis(self.active.rng.between(min_ms, max_ms));
+        self.active.repairs.push((Instant::now() + after, repair));
     }
 
-    fn strike(&mut self, cluster: &mut Cluster, fault: Fault) {
-        let machine = self.ongoing.draw.below(cluster.members() as u64) as usize;
+    fn inject_random(&mut self, cluster: &mut Cluster, fault: Fault) {
+        let machine = self.active.rng.below(cluster.members() as u64) as usize;
         if needs_process(fault) && (!cluster.is_up(machine) || cluster.has_ended(machine)) {
             return;
         }
@@ -161,7 +164,7 @@ impl Faults {
             }
             Fault::Partition => self.partition(cluster),
             Fault::OneWay => {
-                let outward = self.ongoing.draw.chance(500_000);
+                let outward = self.active.rng.chance(500_000);
                 let members = cluster.members();
                 cluster.cut(|from, to| {
                     let hit = if outward { from } else { to };
@@ -170,33 +173,33 @@ impl Faults {
                 self.later(100, 5_000, Repair::Join);
             }
             Fault::Reset | Fault::Silence => {
-                let other = self.ongoing.draw.below(cluster.machines() as u64) as usize;
+                let other = self.active.rng.below(cluster.machines() as u64) as usize;
                 cluster.break_links(machine, other, fault == Fault::Silence);
             }
             Fault::Slow => {
-                let most = Duration::from_millis(self.ongoing.draw.between(20, 500));
-                set_delay(Duration::ZERO, most);
+                let max = Duration::from_millis(self.active.rng.between(20, 500));
+                set_delay(Duration::ZERO, max);
                 self.later(100, 3_000, Repair::Delay);
             }
             Fault::SlowDisk => {
-                let factor = self.ongoing.draw.between(5, 100) as u32;
+                let factor = self.active.rng.between(5, 100) as u32;
                 world::with(|world| world.disk_factor[machine] = factor);
                 self.later(100, 4_000, Repair::Disk(machine));
             }
             Fault::SyncFails => world::with(|world| world.disks[machine].fail_next_sync()),
             Fault::Fuse => {
-                let operations = self.ongoing.draw.below(60);
-                world::with(|world| world.disks[machine].set_fuse(operations));
+                let operations = self.active.rng.below(60);
+                world::with(|world| world.disks[machine].set_crash_point(operations));
             }
         }
     }
 
     /// Switches off the machines whose fuse has blown. A process that was writing to its log has ended by itself by now, but
     /// one whose snapshot met the cut would live on, with a disk that refuses everything.
-    fn take_power(&mut self, cluster: &mut Cluster) {
+    fn power_off_crashed(&mut self, cluster: &mut Cluster) {
         for machine in 0..cluster.members() {
-            let is_dark = world::with(|world| world.disks[machine].is_dark());
-            if is_dark && cluster.is_up(machine) {
+            let is_powered_off = world::with(|world| world.disks[machine].is_powered_off());
+            if is_powered_off && cluster.is_up(machine) {
                 cluster.lose_power(machine);
                 self.later(0, 3_000, Repair::Restart(machine));
             }
@@ -205,7 +208,7 @@ impl Faults {
 
     fn partition(&mut self, cluster: &Cluster) {
         let sides: Vec<bool> = (0..cluster.machines())
-            .map(|_| self.ongoing.draw.chance(500_000))
+            .map(|_| self.active.rng.chance(500_000))
             .collect();
         cluster.cut(|from, to| sides[from] != sides[to]);
         self.later(100, 6_000, Repair::Join);
@@ -213,10 +216,10 @@ impl Faults {
 
     fn repair(&mut self, cluster: &mut Cluster, all: bool) {
         let now = Instant::now();
-        let (due, later): (Vec<_>, Vec<_>) = std::mem::take(&mut self.ongoing.repairs)
+        let (due, later): (Vec<_>, Vec<_>) = std::mem::take(&mut self.active.repairs)
             .into_iter()
             .partition(|(when, _)| all || *when <= now);
-        self.ongoing.repairs = later;
+        self.active.repairs = later;
         for (when, repair) in due {
             match repair {
                 Repair::Stop(_) if all => {}
@@ -230,7 +233,7 @@ impl Faults {
                 Repair::RestartStopped(machine) if cluster.has_stopped(machine) => {
                     cluster.restart(machine);
                 }
-                Repair::RestartStopped(_) => self.ongoing.repairs.push((when, repair)),
+                Repair::RestartStopped(_) => self.active.repairs.push((when, repair)),
                 Repair::Resume(machine) => cluster.resume(machine),
                 Repair::Join => cluster.join(),
                 Repair::Delay => set_delay(self.options.delay.0, self.options.delay.1),
@@ -254,6 +257,6 @@ fn needs_process(fault: Fault) -> bool {
 }
 
 /// How long messages take from now on.
-pub fn set_delay(least: Duration, most: Duration) {
-    NetSim::current().update_config(|config| config.send_latency = least..most);
+pub fn set_delay(min: Duration, max: Duration) {
+    NetSim::current().update_config(|config| config.send_latency = min..max);
 }

@@ -4,21 +4,24 @@ use std::time::Duration;
 
 use quorate_sim::plan::{Kind, Shape, Way};
 use quorate_sim_clients::cut::cut;
-use quorate_sim_clients::witness::client_of;
+use quorate_sim_clients::recorder::client_of;
 use tokio::time::Instant;
 
+use crate::active::{Repair, TransferGuard};
 use crate::cluster::{Cluster, client_url};
-use crate::ongoing::{Ongoing, Repair};
 use crate::world;
 
 /// How long a member may take to name the leader.
-const ANSWER_MAX: Duration = Duration::from_millis(200);
+const STATUS_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The leader, as far as a member says so of itself.
 pub(crate) async fn leader(cluster: &Cluster) -> Option<usize> {
     let mut best = None;
     for machine in (0..cluster.members()).filter(|machine| cluster.is_up(*machine)) {
-        if let Ok(status) = client_of(&client_url(machine), ANSWER_MAX).status().await {
+        if let Ok(status) = client_of(&client_url(machine), STATUS_TIMEOUT)
+            .status()
+            .await
+        {
             let id = status.header.as_ref().map(|header| header.member_id);
             if id == Some(status.leader) {
                 best = best.max(Some((status.raft_term, machine)));
@@ -33,7 +36,7 @@ pub(crate) fn inflict(
     kind: &Kind,
     machine: usize,
     length: Duration,
-    ongoing: &mut Ongoing,
+    ongoing: &mut TransferGuard,
     cluster: &mut Cluster,
 ) {
     let end = Instant::now() + length;
@@ -50,9 +53,9 @@ pub(crate) fn inflict(
             for machine in 0..cluster.members() {
                 if cluster.is_up(machine) {
                     cluster.lose_power(machine);
-                    let after = Duration::from_millis(ongoing.draw.between(50, 1_000));
-                    let back = Instant::now() + after;
-                    ongoing.repairs.push((back, Repair::Restart(machine)));
+                    let after = Duration::from_millis(ongoing.rng.between(50, 1_000));
+                    let restart_at = Instant::now() + after;
+                    ongoing.repairs.push((restart_at, Repair::Restart(machine)));
                 }
             }
         }
@@ -81,15 +84,23 @@ pub(crate) fn inflict(
             ongoing.repairs.push((end, Repair::Disk(machine)));
         }
         Kind::FailedSync => world::with(|world| world.disks[machine].fail_next_sync()),
-        Kind::Fuse(operations) => world::with(|world| world.disks[machine].set_fuse(*operations)),
+        Kind::Fuse(operations) => {
+            world::with(|world| world.disks[machine].set_crash_point(*operations))
+        }
         other => unreachable!("{other:?} is refused when the scenario is read"),
     }
 }
 
 /// Cuts links between members; clients reach all of them.
-fn partition(shape: Shape, way: Way, machine: usize, ongoing: &mut Ongoing, cluster: &Cluster) {
-    let ways = cut(shape, way, machine, cluster.members(), &mut ongoing.draw);
-    cluster.cut(|from, to| ways.contains(&(from, to)));
+fn partition(
+    shape: Shape,
+    way: Way,
+    machine: usize,
+    ongoing: &mut TransferGuard,
+    cluster: &Cluster,
+) {
+    let links = cut(shape, way, machine, cluster.members(), &mut ongoing.rng);
+    cluster.cut(|from, to| links.contains(&(from, to)));
 }
 
 /// Whether a fault needs a process that runs.

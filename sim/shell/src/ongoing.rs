@@ -19,9 +19,9 @@ pub(crate) enum Repair {
 }
 
 /// The faults that go on.
-pub(crate) struct Ongoing {
+pub(crate) struct TransferGuard {
     /// For what can only be drawn when it happens.
-    pub(crate) draw: Stream,
+    pub(crate) rng: Stream,
     /// What ends when.
     pub(crate) repairs: Vec<(Instant, Repair)>,
 }

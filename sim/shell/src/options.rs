@@ -5,7 +5,7 @@ use std::time::Duration;
 use quorate_server::simulated::Tuning;
 use quorate_sim::load::WatchStart;
 use quorate_sim::random::{Purpose, Stream};
-use quorate_sim_clients::crowd::{Crowd, Mix};
+use quorate_sim_clients::crowd::{ClientWorkload, RequestMix};
 
 /// Everything that makes one run different from another, besides its random streams.
 #[derive(Clone, Debug)]
@@ -21,7 +21,7 @@ pub struct Options {
     /// The members' thresholds.
     pub tuning: Tuning,
     /// The clients.
-    pub crowd: Crowd,
+    pub crowd: ClientWorkload,
     /// How long a call may take.
     pub call_timeout: Duration,
     /// How long load and faults go on.
@@ -35,7 +35,7 @@ pub struct Options {
     /// How many of the sectors that a power loss takes are half written, in a million.
     pub torn_ppm: u32,
     /// The mean time between two faults; none is no faults.
-    pub fault_every: Option<Duration>,
+    pub fault_interval: Option<Duration>,
     /// The kinds of faults that happen, each with a weight.
     pub faults: Vec<(Fault, u64)>,
     /// What goes wrong besides, as a scenario has it.
@@ -76,7 +76,7 @@ pub enum Fault {
 }
 
 /// Every kind, with its name in reports.
-pub const FAULTS: &[(Fault, &str)] = &[
+pub const FAULTS_KEY: &[(Fault, &str)] = &[
     (Fault::Kill, "kill"),
     (Fault::PowerLoss, "power-loss"),
     (Fault::Blackout, "blackout"),
@@ -95,7 +95,7 @@ pub const FAULTS: &[(Fault, &str)] = &[
 impl Fault {
     /// Its name in reports.
     pub fn name(self) -> &'static str {
-        let known = FAULTS.iter().find(|(fault, _)| *fault == self);
+        let known = FAULTS_KEY.iter().find(|(fault, _)| *fault == self);
         known.map_or("?", |(_, name)| name)
     }
 }
@@ -116,7 +116,7 @@ impl Options {
         let delay_max = delay_min + draw.between(1, heartbeat.as_millis() as u64 / 5);
         let clients = draw.between(1, 5);
         let think = millis(*draw.pick(&[5, 30, 150]));
-        let faults = FAULTS
+        let faults = FAULTS_KEY
             .iter()
             .map(|(fault, _)| (*fault, draw.between(0, 4)))
             .filter(|(_, weight)| *weight > 1)
@@ -131,8 +131,8 @@ impl Options {
                 checkpoint_bytes_min: *draw.pick(&[16 << 10, 128 << 10, 1 << 20]),
                 log_bytes_in_memory_max: *draw.pick(&[4 << 10, 64 << 10, 1 << 20]),
             },
-            crowd: Crowd {
-                callers: vec![Mix::usual(think); clients as usize],
+            crowd: ClientWorkload {
+                callers: vec![RequestMix::usual(think); clients as usize],
                 tenants: clients.div_ceil(2),
                 holders: Vec::new(),
                 watchers: vec![Some(WatchStart::Beginning); draw.between(0, 3) as usize],
@@ -147,7 +147,7 @@ impl Options {
             sync: Duration::from_micros(*draw.pick(&[0, 200, 2_000, 10_000])),
             pieces: draw.chance(400_000),
             torn_ppm: if draw.chance(300_000) { 500_000 } else { 0 },
-            fault_every: (!draw.chance(100_000)).then(|| millis(draw.between(300, 4_000))),
+            fault_interval: (!draw.chance(100_000)).then(|| millis(draw.between(300, 4_000))),
             faults,
             plan: Vec::new(),
             final_blackout: false,

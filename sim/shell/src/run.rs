@@ -17,24 +17,24 @@ use quorate_sim::trace::TraceHash;
 use quorate_sim_clients::appended::committed;
 use quorate_sim_clients::ending::{self, Asked, Patience};
 use quorate_sim_clients::history::Outcome;
-use quorate_sim_clients::judge::{Judge, Own};
-use quorate_sim_clients::witness::client_of;
+use quorate_sim_clients::judge::{CheckCounts, Judge};
+use quorate_sim_clients::recorder::client_of;
 use quorate_sim_clients::{callers, tenants, watchers};
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::{Cluster, client_url};
 use crate::faults::{Faults, set_delay};
 use crate::options::Options;
-use crate::world::{self, Eyes, World};
+use crate::world::{self, StatusPoller, World};
 
 /// Simulated time that a healed cluster may take until everything is as it should be.
-const SETTLING_MAX: Duration = Duration::from_secs(60);
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Between two looks at what settles.
-const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// No run takes longer, in simulated time.
-const RUN_MAX: Duration = Duration::from_secs(600);
+const RUN_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// What became of a run.
 #[derive(Clone, Debug)]
@@ -54,7 +54,7 @@ pub struct Report {
     /// Facts of the checkers of quorate-sim.
     pub facts: Facts,
     /// Facts of this tier's own checkers.
-    pub own: Own,
+    pub own: CheckCounts,
     /// Faults by name.
     pub faults: BTreeMap<&'static str, u64>,
 }
@@ -64,30 +64,30 @@ pub fn run(seed: u64, options: Options, verbose: bool) -> Report {
     let mut config = madsim::Config::default();
     config.net.send_latency = options.delay.0..options.delay.1;
     let mut runtime = madsim::runtime::Runtime::with_seed_and_config(seed, config);
-    runtime.set_time_limit(RUN_MAX);
+    runtime.set_time_limit(RUN_TIMEOUT);
     runtime.block_on(async move {
         World::begin(seed, options.clone(), verbose);
-        network::observe(Box::new(Eyes));
-        quorate_server::simulated::direct(Box::new(Eyes));
+        network::observe(Box::new(StatusPoller));
+        quorate_server::simulated::direct(Box::new(StatusPoller));
         world::note(|| format!("{options:?}"));
-        let mut ending = Ending::default();
-        let lived = live(seed, &options, &mut ending).await;
-        if let Err(violation) = lived {
-            world::violated(violation);
+        let mut ending = RunChecks::default();
+        let result = run_phases(seed, &options, &mut ending).await;
+        if let Err(violation) = result {
+            world::failure(violation);
         }
         report(ending)
     })
 }
 
 #[derive(Default)]
-struct Ending {
+struct RunChecks {
     facts: Option<Facts>,
-    own: Own,
+    own: CheckCounts,
 }
 
-async fn live(seed: u64, options: &Options, ending: &mut Ending) -> Result<(), Violation> {
+async fn run_phases(seed: u64, options: &Options, ending: &mut RunChecks) -> Result<(), Violation> {
     let mut cluster = Cluster::start();
-    let witness = world::with(|world| Arc::clone(&world.witness));
+    let witness = world::with(|world| Arc::clone(&world.recorder));
     let crowd = Arc::new(options.crowd.clone());
     for (client, mix) in (1..).zip(crowd.callers.iter().copied()) {
         let shared = (Arc::clone(&witness), Arc::clone(&crowd));
@@ -100,7 +100,7 @@ async fn live(seed: u64, options: &Options, ending: &mut Ending) -> Result<(), V
         let shared = (Arc::clone(&witness), Arc::clone(&crowd));
         cluster.add_client(move || {
             let (witness, crowd) = shared.clone();
-            tenants::hold_leases(witness, crowd, client + 20)
+            tenants::run_lease_client(witness, crowd, client + 20)
         });
     }
     for (client, start) in (40..).zip(crowd.watchers.iter().copied()) {
@@ -113,14 +113,14 @@ async fn live(seed: u64, options: &Options, ending: &mut Ending) -> Result<(), V
     let mut faults = Faults::new(seed, options.clone());
     faults.rage(&mut cluster).await;
     world::note(|| "healing".to_owned());
-    let patience = Patience {
-        deadline: Instant::now() + SETTLING_MAX,
-        look: LOOK_INTERVAL,
+    let timeouts = Patience {
+        deadline: Instant::now() + CONVERGENCE_TIMEOUT,
+        look: POLL_INTERVAL,
         rest: Duration::from_secs(10),
     };
     while !faults.heal(&mut cluster) {
-        patience.check(|| "a member did not finish shutting down".to_owned())?;
-        sleep(LOOK_INTERVAL).await;
+        timeouts.check(|| "a member did not finish shutting down".to_owned())?;
+        sleep(POLL_INTERVAL).await;
     }
     witness.end();
     let members = (0..cluster.members()).map(|machine| Asked {
@@ -128,7 +128,7 @@ async fn live(seed: u64, options: &Options, ending: &mut Ending) -> Result<(), V
         client: client_of(&client_url(machine), Duration::from_secs(5)),
     });
     let members: Vec<_> = members.collect();
-    let applied = ending::settle(&members, &patience).await?;
+    let applied = ending::settle(&members, &timeouts).await?;
     if let Some(violation) = world::with(|world| world.violation().cloned()) {
         return Err(violation);
     }
@@ -141,15 +141,15 @@ async fn live(seed: u64, options: &Options, ending: &mut Ending) -> Result<(), V
         };
         Ok(Judge::new(entries, written, lease.ttl_min))
     })?;
-    let judged = ending::judge(&mut judge, &members, &witness, &patience).await;
+    let verdict = ending::judge(&mut judge, &members, &witness, &timeouts).await;
     ending.facts = Some(judge.facts);
     ending.own = judge.own;
-    judged
+    verdict
 }
 
-fn report(ending: Ending) -> Report {
+fn report(ending: RunChecks) -> Report {
     world::with(|world| {
-        let history = world.witness.history();
+        let history = world.recorder.history();
         let calls = &history.calls;
         let answered = calls
             .iter()

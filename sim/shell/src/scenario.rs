@@ -10,10 +10,10 @@ use std::time::Duration;
 use quorate_core::policy::Policies;
 use quorate_server::simulated::Tuning;
 use quorate_sim::load::{Group, WatchStart, Work};
-use quorate_sim::options::Options as Wanted;
+use quorate_sim::options::Options as CoreOptions;
 use quorate_sim::plan::{Fault, Field, Kind, Shape, Trigger};
 use quorate_sim::scenario::Scenario;
-use quorate_sim_clients::crowd::Crowd;
+use quorate_sim_clients::crowd::ClientWorkload;
 
 use crate::options::Options;
 
@@ -25,33 +25,33 @@ pub fn options(scenario: &Scenario, seed: u64) -> Result<Options, String> {
     if let Some(reason) = &scenario.skipped_in_shell {
         return Err(reason.clone());
     }
-    let wanted = scenario.options(seed);
+    let requested = scenario.options(seed);
     if scenario.case(seed).policies != Policies::default() {
         return Err(
             "automatic membership and leadership policies require the core simulator".to_owned(),
         );
     }
-    check_world(&wanted)?;
-    wanted.plan.iter().try_for_each(check_fault)?;
+    check_options(&requested)?;
+    requested.plan.iter().try_for_each(check_fault)?;
     let mut options = Options::draw(seed);
-    options.members = wanted.members as usize;
-    options.heartbeat = wanted.tick;
-    options.election_ticks = wanted.election_ticks;
+    options.members = requested.members as usize;
+    options.heartbeat = requested.tick;
+    options.election_ticks = requested.election_ticks;
     options.tuning = Tuning {
-        segment_bytes: wanted.storage.segment_bytes,
-        checkpoint_bytes_min: wanted.storage.checkpoint_bytes_min,
-        log_bytes_in_memory_max: wanted.storage.log_bytes_in_memory_max,
+        segment_bytes: requested.storage.segment_bytes,
+        checkpoint_bytes_min: requested.storage.checkpoint_bytes_min,
+        log_bytes_in_memory_max: requested.storage.log_bytes_in_memory_max,
     };
-    options.safety = Duration::from_nanos(wanted.safety_ns);
-    let delay = Duration::from_nanos(wanted.network.delay_ns);
+    options.safety = Duration::from_nanos(requested.safety_ns);
+    let delay = Duration::from_nanos(requested.network.delay_ns);
     options.delay = (delay / 2, delay * 2);
-    options.sync = Duration::from_nanos(wanted.disk.sync_ns);
-    options.torn_ppm = wanted.disk.torn_ppm;
-    options.fault_every = None;
-    options.plan = wanted.plan;
-    options.final_blackout = wanted.final_power_loss;
-    wanted.load.groups.iter().try_for_each(check_group)?;
-    options.crowd = Crowd::of(&wanted.load.groups)?;
+    options.sync = Duration::from_nanos(requested.disk.sync_ns);
+    options.torn_ppm = requested.disk.torn_ppm;
+    options.fault_interval = None;
+    options.plan = requested.plan;
+    options.final_blackout = requested.final_power_loss;
+    requested.load.groups.iter().try_for_each(check_group)?;
+    options.crowd = ClientWorkload::of(&requested.load.groups)?;
     if options.crowd.callers.is_empty() {
         return Err("the workload has no clients that read or write".to_owned());
     }
@@ -63,9 +63,9 @@ pub fn options(scenario: &Scenario, seed: u64) -> Result<Options, String> {
     Ok(options)
 }
 
-fn check_world(wanted: &Wanted) -> Result<(), String> {
-    let network = &wanted.network;
-    let ills = [
+fn check_options(requested: &CoreOptions) -> Result<(), String> {
+    let network = &requested.network;
+    let unsupported = [
         (
             network.loss_ppm > 0,
             "the shell tier uses TCP, which does not lose messages",
@@ -87,20 +87,23 @@ fn check_world(wanted: &Wanted) -> Result<(), String> {
             "the shell tier cannot limit link queues",
         ),
         (
-            wanted.clocks.rate_ppm > 0 || wanted.clocks.forget,
+            requested.clocks.rate_ppm > 0 || requested.clocks.forget,
             "all members share one clock in the shell tier",
         ),
         (
-            wanted.disk.stall_ppm > 0,
+            requested.disk.stall_ppm > 0,
             "the shell tier cannot stall individual fsyncs",
         ),
         (
-            wanted.core_first,
+            requested.core_first,
             "the shell tier cannot heal only a quorum (`core_first`)",
         ),
-        (!wanted.pre_vote, "the shell tier cannot disable pre-vote"),
+        (
+            !requested.pre_vote,
+            "the shell tier cannot disable pre-vote",
+        ),
     ];
-    match ills.iter().find(|(is_wanted, _)| *is_wanted) {
+    match unsupported.iter().find(|(is_requested, _)| *is_requested) {
         Some((_, reason)) => Err((*reason).to_owned()),
         None => Ok(()),
     }
@@ -108,7 +111,7 @@ fn check_world(wanted: &Wanted) -> Result<(), String> {
 
 fn check_fault(fault: &Fault) -> Result<(), String> {
     let name = &fault.name;
-    let is_known = match &fault.kind {
+    let is_already_bootstrapped = match &fault.kind {
         Kind::Crash
         | Kind::PowerLoss
         | Kind::PowerLossAll
@@ -121,7 +124,7 @@ fn check_fault(fault: &Fault) -> Result<(), String> {
         Kind::Partition(shape, _) => !matches!(shape, Shape::Bridge | Shape::Shatter),
         _ => false,
     };
-    if !is_known {
+    if !is_already_bootstrapped {
         return Err(format!(
             "the shell tier does not support fault {name}: {:?}",
             fault.kind
@@ -135,12 +138,12 @@ fn check_fault(fault: &Fault) -> Result<(), String> {
     let Trigger::When { predicate, .. } = &fault.from else {
         return Ok(());
     };
-    let is_seen = predicate.comparisons.iter().all(|comparison| {
+    let is_observable = predicate.comparisons.iter().all(|comparison| {
         let shown = [comparison.left.shown, comparison.right.shown];
         let mut shown = shown.into_iter().flatten();
         shown.all(|(_, field)| matches!(field, Field::Begun | Field::Over))
     });
-    match is_seen {
+    match is_observable {
         true => Ok(()),
         false => Err(format!(
             "the shell tier cannot evaluate the `from` condition of fault {name}"

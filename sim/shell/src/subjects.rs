@@ -7,7 +7,7 @@ use quorate_sim::scenario;
 use crate::scenario::options;
 
 /// The runs of a command.
-pub(crate) struct Subjects {
+pub(crate) struct RunList {
     /// Each with its seed and its scenario's file.
     pub(crate) runs: Vec<(u64, Option<String>)>,
     /// Scenarios of which at least one seed is not run, with how many and the reason of the first.
@@ -16,7 +16,7 @@ pub(crate) struct Subjects {
     faults: Vec<&'static str>,
 }
 
-impl Subjects {
+impl RunList {
     /// All seeds of the scenarios of these paths, as far as this tier can run them.
     pub(crate) fn find(paths: &[String], seeds: (u64, u64)) -> Result<Self, String> {
         let mut subjects = Self {
@@ -52,7 +52,7 @@ impl Subjects {
     }
 
     /// Says what was not run, and why.
-    pub(crate) fn tell_skipped(&self) {
+    pub(crate) fn print_skipped(&self) {
         for (name, seeds, reason) in &self.skipped {
             println!("{name}: {seeds} seeds skipped: {reason}");
         }

@@ -16,8 +16,8 @@ use quorate_sim::check::Violation;
 use quorate_sim::disk::{DiskFaults, SimDisk};
 use quorate_sim::random::{Purpose, Stream};
 use quorate_sim::trace::Trace;
-use quorate_sim_clients::appended::Appended;
-use quorate_sim_clients::witness::Witness;
+use quorate_sim_clients::appended::MemberLog;
+use quorate_sim_clients::recorder::HistoryRecorder;
 
 use crate::machines;
 use crate::options::Options;
@@ -43,11 +43,11 @@ pub struct World {
     /// The trace so far.
     pub trace: Trace,
     /// What clients share, and what they did and saw.
-    pub witness: Arc<Witness>,
+    pub witness: Arc<HistoryRecorder>,
     /// The disk of each machine.
     pub disks: Vec<SimDisk>,
     /// What each member has appended.
-    pub logs: BTreeMap<MemberId, Appended>,
+    pub logs: BTreeMap<MemberId, MemberLog>,
     /// When each entry was first appended by any member, by term and index.
     pub first_written: BTreeMap<(u64, u64), u64>,
     /// How much longer than usual the disk of each machine takes.
@@ -73,7 +73,7 @@ impl World {
             .map(|machine| SimDisk::new(Stream::new(seed, Purpose::Disk, machine as u64), faults))
             .collect();
         let urls = (0..options.members).map(machines::client_url);
-        let witness = Witness::new(seed, urls, options.call_timeout, |line| {
+        let witness = HistoryRecorder::new(seed, urls, options.call_timeout, |line| {
             note(|| line.to_owned());
         });
         let world = Self {
@@ -124,15 +124,15 @@ pub fn note(line: impl FnOnce() -> String) {
 pub fn violated(violation: Violation) {
     note(|| format!("VIOLATED {violation}"));
     with(|world| {
-        world.witness.end();
+        world.recorder.end();
         world.violation.get_or_insert(violation);
     });
 }
 
 /// Sees the network and the members' logs for the world.
-pub struct Eyes;
+pub struct StatusPoller;
 
-impl Events for Eyes {
+impl Events for StatusPoller {
     fn on(&mut self, event: Observed<'_>) {
         // A stream of a dead task may be dropped when the world is gone, or while it is looked at.
         WORLD.with(|world| {
@@ -156,7 +156,7 @@ impl Events for Eyes {
     }
 }
 
-impl Director for Eyes {
+impl Director for StatusPoller {
     fn work_time(&mut self, thread: &str) -> Duration {
         with(|world| {
             let machine = machines::current_machine();

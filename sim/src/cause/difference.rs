@@ -1,12 +1,12 @@
 //! Two runs side by side: the first state that differs, on which member, and what led there.
 
-use super::{Nearest, branch, patience};
+use super::{Nearest, branch, event_budget};
 use crate::decisions::Edits;
-use crate::record::{Event, Moment, Place, Position, Record, What, record};
+use crate::record::{Event, EventIndex, EventKind, EventLocation, Position, Record, record};
 use crate::shrink::Failing;
 
 /// Lines of each run that are shown.
-const LINES: u64 = 6;
+const CONTEXT_LINES: u64 = 6;
 
 /// How a run that fails differs from one that passes.
 #[derive(Clone, Debug)]
@@ -27,17 +27,17 @@ pub struct State {
     /// The member.
     pub member: String,
     /// When, in the run that fails.
-    pub moment: Moment,
+    pub moment: EventIndex,
     /// What it was there.
     pub fails: String,
     /// When it came to something else, and to what, if the other run came so far.
-    pub passes: Option<(Moment, String)>,
+    pub passes: Option<(EventIndex, String)>,
 }
 
 /// Runs both and compares them.
 pub fn compare(failing: &Failing, nearest: &Nearest) -> Option<Difference> {
     let (_, fails) = record(|| branch(&failing.case, &Edits::new(), None, u64::MAX));
-    let (_, passes) = record(|| branch(&nearest.case, &nearest.edits, None, patience(failing)));
+    let (_, passes) = record(|| branch(&nearest.case, &nearest.edits, None, event_budget(failing)));
     // What both begin with is equal in every word and at the same time.
     let is_same = |number: u64| {
         let one = line(&fails, number);
@@ -68,12 +68,12 @@ pub(super) fn line(record: &Record, number: u64) -> Option<String> {
 
 impl Difference {
     /// Where to look in both runs: at the first states that differ, or else where they part.
-    pub fn moments(&self) -> (Moment, Moment) {
-        let states = self
+    pub fn moments(&self) -> (EventIndex, EventIndex) {
+        let positions_from = self
             .state
             .as_ref()
             .and_then(|it| Some((it.moment, it.passes.as_ref()?.0)));
-        states.unwrap_or_else(|| {
+        positions_from.unwrap_or_else(|| {
             (
                 self.fails.at_number(self.event),
                 self.passes.at_number(self.event),
@@ -83,8 +83,8 @@ impl Difference {
 
     /// The last events that both have, what follows in the run that fails, and what in the other one.
     pub fn side_by_side(&self) -> [Vec<String>; 3] {
-        let before = self.event.saturating_sub(LINES).max(1)..self.event;
-        let after = self.event..self.event + LINES;
+        let before = self.event.saturating_sub(CONTEXT_LINES).max(1)..self.event;
+        let after = self.event..self.event + CONTEXT_LINES;
         [
             before
                 .filter_map(|number| line(&self.fails, number))
@@ -101,11 +101,11 @@ impl Difference {
 
     /// The first difference in a sentence, and the first state of a member that differs.
     pub fn sentence(&self) -> String {
-        let tell = |record: &Record| match record.line(self.event) {
-            Some(line) => short(line),
+        let describe_event = |record: &Record| match record.line(self.event) {
+            Some(line) => shorten(line),
             None => "end of run".to_owned(),
         };
-        let (fails, passes) = (tell(&self.fails), tell(&self.passes));
+        let (fails, passes) = (describe_event(&self.fails), describe_event(&self.passes));
         let event = match fails == passes {
             // What was decided there shows later.
             true => format!(
@@ -136,44 +136,44 @@ impl Difference {
 }
 
 /// A line of the trace without the room between its columns, and not longer than one of text.
-fn short(line: &str) -> String {
+fn shorten(line: &str) -> String {
     let words: Vec<_> = line.split_whitespace().collect();
     words.join(" ").chars().take(100).collect()
 }
 
 /// The states that a member goes through from an event on.
-fn states(
+fn positions_from(
     record: &Record,
-    member: Place,
+    member: EventLocation,
     from: u64,
-) -> impl Iterator<Item = (Moment, Position)> + '_ {
+) -> impl Iterator<Item = (EventIndex, Position)> + '_ {
     let is_later =
-        move |(_, event): &(Moment, &Event)| event.place == member && event.number >= from;
+        move |(_, event): &(EventIndex, &Event)| event.place == member && event.number >= from;
     let later = record.events.iter().enumerate().filter(is_later);
     later.filter_map(|(moment, event)| match event.what {
-        What::Moves(position) => Some((moment, position)),
+        EventKind::Moves(position) => Some((moment, position)),
         _ => None,
     })
 }
 
 fn first_state(fails: &Record, passes: &Record, from: u64) -> Option<State> {
     let members = fails.members.iter().filter_map(|(id, name)| {
-        let place = Place::Member(*id);
-        let mut others = states(passes, place, from);
-        let differing = states(fails, place, from)
+        let place = EventLocation::Member(*id);
+        let mut others = positions_from(passes, place, from);
+        let differing = positions_from(fails, place, from)
             .map(|(moment, position)| (moment, position, others.next()))
             .find(|(_, position, other)| other.map(|(_, other)| other) != Some(*position));
         differing.map(|(moment, position, other)| State {
             member: name.clone(),
             moment,
-            fails: tell(position),
-            passes: other.map(|(moment, position)| (moment, tell(position))),
+            fails: describe_position(position),
+            passes: other.map(|(moment, position)| (moment, describe_position(position))),
         })
     });
     members.min_by_key(|state| state.moment)
 }
 
-fn tell(position: Position) -> String {
+fn describe_position(position: Position) -> String {
     let Position {
         term,
         committed,

@@ -3,9 +3,9 @@
 use std::fmt;
 
 use super::{Cause, Need, Origin, fault_label};
-use crate::check::places::decided_in;
+use crate::check::source_hints::source_paths;
 use crate::options::Options;
-use crate::record::{Record, What};
+use crate::record::{EventKind, Record};
 use crate::run::{ASSERTED, Failure, PANICKED};
 use crate::shrink::Failing;
 
@@ -43,7 +43,7 @@ impl Headline {
         let evidence = match &*failure.checker {
             // The user wrote this message, so it is shown unchanged.
             ASSERTED => failure.message.clone(),
-            _ => record.plain(&failure.message),
+            _ => record.simplify(&failure.message),
         };
         Self {
             anomaly,
@@ -117,7 +117,7 @@ fn one_line(text: &str) -> String {
 fn not_analyzed(record: &Record) -> String {
     let mut kinds = Vec::new();
     for event in &record.events {
-        if let What::FaultBegins(_, kind) = event.what
+        if let EventKind::FaultBegins(_, kind) = event.what
             && !kinds.contains(&fault_label(kind))
         {
             kinds.push(fault_label(kind));
@@ -160,12 +160,12 @@ fn background_faults(options: &Options) -> Vec<&'static str> {
 fn hint(failure: &Failure) -> String {
     let paths = match &*failure.checker {
         PANICKED | ASSERTED => {
-            return match failure.way().trim_end_matches(':') {
+            return match failure.signature().trim_end_matches(':') {
                 "" => "source location unknown".to_owned(),
                 location => format!("{location} (location of the {})", failure.checker),
             };
         }
-        property => decided_in(property),
+        property => source_paths(property),
     };
     match paths {
         [] => "source location unknown".to_owned(),

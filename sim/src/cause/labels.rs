@@ -19,7 +19,7 @@ pub fn describe(fault: &Fault) -> String {
         Trigger::When { predicate, .. } => format!("when {}", predicate.text),
     };
     let (label, preposition) = row(fault.kind.name());
-    match fault.kind.row().hits_all {
+    match fault.kind.spec().targets_all {
         true => format!("{label} {from}"),
         false => format!("{label} {preposition} {target} {from}"),
     }

@@ -14,30 +14,30 @@
 //! | `text.rs` | the details that follow them |
 //! | `labels.rs` | plain names for faults |
 
+mod ablation;
 mod difference;
 mod groups;
 mod headline;
 mod labels;
 mod nearest;
-mod needs;
 mod origin;
 #[cfg(test)]
 mod tests;
 pub mod text;
 
-use crate::decisions::{self, Edits, Fresh, Log};
+use crate::decisions::{self, Edits, Log, Resample};
 use crate::options::Case;
 use crate::run::Failure;
 use crate::shrink::{Failing, Trial, run_case};
 
 pub use crate::labels::fault_label;
+pub use ablation::{Necessity, Need, Share, needs};
 pub use difference::{Difference, State, compare};
 pub use groups::{Group, group};
 pub use headline::Headline;
 pub(crate) use headline::list_faults;
 pub use labels::describe;
 pub use nearest::{Likelihood, Nearest};
-pub use needs::{Necessity, Need, Share, needs};
 pub use origin::Origin;
 
 /// Everything that is known about a failure.
@@ -65,9 +65,9 @@ impl Cause {
     pub(crate) fn with_faults(failing: &Failing, faults: Vec<Necessity>, jobs: usize) -> Self {
         let origin = Origin::find(&failing.case).expect("a case that failed fails again");
         let curve = nearest::curve(failing, jobs);
-        let nearest = nearest::latest(failing, origin.event)
-            .or_else(|| nearest::last_way_out(failing, &curve, jobs))
-            .or_else(|| nearest::without_a_fault(failing, &faults));
+        let nearest = nearest::by_single_choice(failing, origin.event)
+            .or_else(|| nearest::by_last_passing_branch(failing, &curve, jobs))
+            .or_else(|| nearest::by_removing_fault(failing, &faults));
         let difference = nearest.as_ref().and_then(|it| compare(failing, it));
         Self {
             origin,
@@ -103,19 +103,19 @@ pub fn seconds(at_ns: u64) -> String {
 pub(crate) fn branch(
     case: &Case,
     edits: &Edits,
-    fresh: Option<Fresh>,
+    fresh: Option<Resample>,
     events_max: u64,
 ) -> (Trial, Log) {
     let run = || run_case(case, events_max);
-    decisions::record_fresh(case.seed, edits.clone(), fresh, run)
+    decisions::record_resampled(case.seed, edits.clone(), fresh, run)
 }
 
-fn fails_like(trial: &Trial, failure: &Failure) -> bool {
+fn fails_same_way(trial: &Trial, failure: &Failure) -> bool {
     let failed = trial.failure.as_ref();
-    failed.is_some_and(|it| it.is_like(failure))
+    failed.is_some_and(|it| it.is_equivalent(failure))
 }
 
 /// A run that has had so many events and has not failed counts as one that passes.
-fn patience(failing: &Failing) -> u64 {
+fn event_budget(failing: &Failing) -> u64 {
     failing.events * 3 + 1_000
 }

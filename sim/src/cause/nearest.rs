@@ -7,19 +7,19 @@
 //! late, a client does something else. Where no single one helps, the last event from which a continuation still passes
 //! leads there; of its decisions only those are kept without which it fails.
 
-use super::{Share, branch, fails_like, patience};
-use crate::decisions::{CHANCES, Decision, Edits, Fresh};
+use super::{Share, branch, event_budget, fails_same_way};
+use crate::decisions::{Decision, Edits, Resample, SOURCES};
 use crate::options::Case;
 use crate::random::Purpose;
 use crate::record::record;
-use crate::shrink::{Failing, map, without_faults};
+use crate::shrink::{Failing, parallel_map, without_faults};
 
-use super::needs::{Necessity, Need};
+use super::ablation::{Necessity, Need};
 
 /// Moments of the curve.
-const MOMENTS: u64 = 24;
+const CURVE_POINTS: u64 = 24;
 /// Continuations from each of them.
-const BRANCHES: u64 = 16;
+const BRANCHES_PER_POINT: u64 = 16;
 /// Runs that may be spent on leaving decisions as they were.
 const RUNS_MAX: u64 = 150;
 /// Events that may be spent on each of the two.
@@ -48,30 +48,30 @@ pub struct Nearest {
 }
 
 /// The run with the latest decision without which it passes. One after the event at which it went wrong could only hide that.
-pub(super) fn latest(failing: &Failing, went_wrong: u64) -> Option<Nearest> {
+pub(super) fn by_single_choice(failing: &Failing, origin_event: u64) -> Option<Nearest> {
     let mut case = failing.case.clone();
     // Any message may be lost then, and none is.
     let loss_ppm = &mut case.options.network.loss_ppm;
     *loss_ppm = (*loss_ppm).max(1);
-    let run = |edits: &Edits| branch(&case, edits, None, patience(failing)).0;
+    let run = |edits: &Edits| branch(&case, edits, None, event_budget(failing)).0;
     let (trial, record) = record(|| run(&Edits::new()));
-    if trial.events != failing.events || !fails_like(&trial, &failing.failure) {
+    if trial.events != failing.events || !fails_same_way(&trial, &failing.failure) {
         return None;
     }
-    let runs_max = EVENTS_MAX / patience(failing);
+    let runs_max = EVENTS_MAX / event_budget(failing);
     // A run that is looked at later, or not at all, is not better for it.
-    let is_look = |purpose: u64| {
-        let looks = [Purpose::Audit, Purpose::Compare, Purpose::Backup];
-        looks.iter().any(|look| *look as u64 == purpose)
+    let is_inspection = |purpose: u64| {
+        let inspections = [Purpose::Audit, Purpose::Compare, Purpose::Backup];
+        inspections.iter().any(|look| *look as u64 == purpose)
     };
     let draws = record.draws.iter().rev();
     let is_late = |after: usize| {
         record
             .events
             .get(after)
-            .is_some_and(|it| it.number > went_wrong)
+            .is_some_and(|it| it.number > origin_event)
     };
-    let draws = draws.filter(|draw| !is_look(draw.purpose) && !is_late(draw.after));
+    let draws = draws.filter(|draw| !is_inspection(draw.purpose) && !is_late(draw.after));
     let others = draws.flat_map(|draw| {
         let values = [0, u64::MAX].into_iter();
         values.map(move |value| (draw, value))
@@ -94,61 +94,75 @@ pub(super) fn latest(failing: &Failing, went_wrong: u64) -> Option<Nearest> {
 }
 
 /// Lets chance decide anew after an event. Its decisions, if the run passes then.
-fn passing(failing: &Failing, event: u64, salt: u64) -> Option<Edits> {
-    let fresh = Fresh {
+fn try_passing_branch(failing: &Failing, event: u64, salt: u64) -> Option<Edits> {
+    let fresh = Resample {
         events: event..u64::MAX,
         salt: salt + 1,
     };
-    let (trial, log) = branch(&failing.case, &Edits::new(), Some(fresh), patience(failing));
-    (!fails_like(&trial, &failing.failure)).then_some(log.edits)
+    let (trial, log) = branch(
+        &failing.case,
+        &Edits::new(),
+        Some(fresh),
+        event_budget(failing),
+    );
+    (!fails_same_way(&trial, &failing.failure)).then_some(log.edits)
 }
 
 /// The curve of a run.
 pub(super) fn curve(failing: &Failing, jobs: usize) -> Vec<Likelihood> {
-    let runs = EVENTS_MAX / patience(failing);
-    let moments = MOMENTS.min(failing.events).min((runs / BRANCHES).max(4));
+    let runs = EVENTS_MAX / event_budget(failing);
+    let moments = CURVE_POINTS
+        .min(failing.events)
+        .min((runs / BRANCHES_PER_POINT).max(4));
     let event_of = |moment: u64| failing.events * moment / moments;
-    let passed = map(jobs, moments * BRANCHES, |number| {
-        passing(failing, event_of(number / BRANCHES), number % BRANCHES).is_some()
+    let passed = parallel_map(jobs, moments * BRANCHES_PER_POINT, |number| {
+        try_passing_branch(
+            failing,
+            event_of(number / BRANCHES_PER_POINT),
+            number % BRANCHES_PER_POINT,
+        )
+        .is_some()
     });
     passed
-        .chunks(BRANCHES as usize)
+        .chunks(BRANCHES_PER_POINT as usize)
         .zip(0..)
         .map(|(passed, moment)| Likelihood {
             event: event_of(moment),
             share: Share {
                 failed: passed.iter().filter(|passed| !**passed).count() as u64,
-                of: BRANCHES,
+                of: BRANCHES_PER_POINT,
             },
         })
         .collect()
 }
 
 /// The run that parts from this one as late as chance alone lets one pass.
-pub(super) fn last_way_out(
+pub(super) fn by_last_passing_branch(
     failing: &Failing,
     curve: &[Likelihood],
     jobs: usize,
 ) -> Option<Nearest> {
-    let continues = |event, salt| passing(failing, event, salt);
+    let continues = |event, salt| try_passing_branch(failing, event, salt);
     let can_pass = |it: &Likelihood| it.share.failed < it.share.of;
     let last = curve.iter().rposition(can_pass)?;
     // Between the last moment that leaves a way out and the next one that does not.
-    let (mut open, mut closed) = (
+    let (mut passing_event, mut failing_event) = (
         curve[last].event,
         curve.get(last + 1).map_or(failing.events, |it| it.event),
     );
-    while open + 1 < closed {
-        let middle = open + (closed - open) / 2;
-        let passed = map(jobs, BRANCHES, |salt| continues(middle, salt).is_some());
+    while passing_event + 1 < failing_event {
+        let middle = passing_event + (failing_event - passing_event) / 2;
+        let passed = parallel_map(jobs, BRANCHES_PER_POINT, |salt| {
+            continues(middle, salt).is_some()
+        });
         match passed.contains(&true) {
-            true => open = middle,
-            false => closed = middle,
+            true => passing_event = middle,
+            false => failing_event = middle,
         }
     }
-    let edits = (0..BRANCHES).find_map(|salt| continues(open, salt));
+    let edits = (0..BRANCHES_PER_POINT).find_map(|salt| continues(passing_event, salt));
     edits.map(|edits| {
-        let edits = fewest(failing, edits);
+        let edits = minimize_edits(failing, edits);
         Nearest {
             case: failing.case.clone(),
             change: describe(&edits),
@@ -159,36 +173,36 @@ pub(super) fn last_way_out(
 }
 
 /// The fewest of these decisions with which the run still passes.
-fn fewest(failing: &Failing, edits: Edits) -> Edits {
+fn minimize_edits(failing: &Failing, edits: Edits) -> Edits {
     let passes = |edits: &[(Decision, u64)]| {
         let edits = edits.iter().copied().collect();
-        let (trial, _) = branch(&failing.case, &edits, None, patience(failing));
-        !fails_like(&trial, &failing.failure)
+        let (trial, _) = branch(&failing.case, &edits, None, event_budget(failing));
+        !fails_same_way(&trial, &failing.failure)
     };
-    let mut left: Vec<_> = edits.into_iter().collect();
-    let runs_max = RUNS_MAX.min(EVENTS_MAX / patience(failing));
-    let (mut size, mut runs) = (left.len().div_ceil(2), 0);
+    let mut kept: Vec<_> = edits.into_iter().collect();
+    let runs_max = RUNS_MAX.min(EVENTS_MAX / event_budget(failing));
+    let (mut size, mut runs) = (kept.len().div_ceil(2), 0);
     while size > 0 && runs < runs_max {
         let mut start = 0;
-        while start < left.len() && runs < runs_max {
-            let end = (start + size).min(left.len());
-            let fewer = [&left[..start], &left[end..]].concat();
+        while start < kept.len() && runs < runs_max {
+            let end = (start + size).min(kept.len());
+            let fewer = [&kept[..start], &kept[end..]].concat();
             runs += 1;
             if !fewer.is_empty() && passes(&fewer) {
-                left = fewer;
+                kept = fewer;
             } else {
                 start = end;
             }
         }
         size = if size == 1 { 0 } else { size.div_ceil(2) };
     }
-    left.into_iter().collect()
+    kept.into_iter().collect()
 }
 
 /// What these decisions are about.
 fn describe(edits: &Edits) -> String {
-    let about = |purpose: u64| {
-        let known = CHANCES.iter().find(|(_, purposes)| {
+    let category_of = |purpose: u64| {
+        let known = SOURCES.iter().find(|(_, purposes)| {
             let mut purposes = purposes.iter();
             purposes.any(|known| *known as u64 == purpose)
         });
@@ -196,38 +210,38 @@ fn describe(edits: &Edits) -> String {
     };
     let mut counts: Vec<(String, u64)> = Vec::new();
     for decision in edits.keys() {
-        let what = match decision.purpose {
+        let category = match decision.purpose {
             client if client == Purpose::Client as u64 => format!("client {}", decision.node),
-            purpose => about(purpose).to_owned(),
+            purpose => category_of(purpose).to_owned(),
         };
-        match counts.iter_mut().find(|(known, _)| *known == what) {
+        match counts.iter_mut().find(|(known, _)| *known == category) {
             Some((_, count)) => *count += 1,
-            None => counts.push((what, 1)),
+            None => counts.push((category, 1)),
         }
     }
-    let counts = counts.iter().map(|(what, count)| match count {
-        1 => format!("one random choice ({what}) is different"),
-        _ => format!("{count} random choices ({what}) are different"),
+    let counts = counts.iter().map(|(category, count)| match count {
+        1 => format!("one random choice ({category}) is different"),
+        _ => format!("{count} random choices ({category}) are different"),
     });
     counts.collect::<Vec<_>>().join(" and ")
 }
 
 /// The same run without the last fault that it needs: the nearest one, where chance alone changes nothing.
-pub(super) fn without_a_fault(failing: &Failing, faults: &[Necessity]) -> Option<Nearest> {
+pub(super) fn by_removing_fault(failing: &Failing, faults: &[Necessity]) -> Option<Nearest> {
     let plan = &failing.case.options.plan;
     let mut needed: Vec<_> = (0..plan.len())
-        .filter(|place| faults[*place].need != Need::NotNeeded)
+        .filter(|index| faults[*index].need != Need::NotNeeded)
         .collect();
-    needed.sort_by_key(|place| plan[*place].from.latest_ns());
-    needed.into_iter().rev().find_map(|place| {
+    needed.sort_by_key(|index| plan[*index].from.latest_ns());
+    needed.into_iter().rev().find_map(|index| {
         let mut case = failing.case.clone();
-        case.options.plan = without_faults(plan, |other| other == place);
-        let (trial, _) = branch(&case, &Edits::new(), None, patience(failing));
-        (!fails_like(&trial, &failing.failure)).then(|| Nearest {
+        case.options.plan = without_faults(plan, |other| other == index);
+        let (trial, _) = branch(&case, &Edits::new(), None, event_budget(failing));
+        (!fails_same_way(&trial, &failing.failure)).then(|| Nearest {
             case,
             edits: Edits::new(),
             after: None,
-            change: format!("the {} is left out", faults[place].fault),
+            change: format!("the {} is left out", faults[index].fault),
         })
     })
 }

@@ -15,8 +15,8 @@ use quorate_core::types::MemberId;
 use crate::options::Case;
 use crate::record::Record;
 use crate::run::{Failure, failure_of};
-use crate::world::{Occasion, World};
-use crate::{decisions, effort};
+use crate::world::{StepKind, World};
+use crate::{budget, decisions};
 
 /// Inspections in each further run.
 const INSPECTIONS: u64 = 16;
@@ -27,7 +27,7 @@ pub struct Origin {
     /// The event at which it did.
     pub event: u64,
     /// What was being done.
-    pub occasion: Occasion,
+    pub occasion: StepKind,
     /// What was wrong then.
     pub damage: Failure,
     /// Whether it lay hidden until a later step.
@@ -35,30 +35,32 @@ pub struct Origin {
 }
 
 /// A run after one of its steps.
-struct Inspected {
+struct Inspection {
     step: u64,
     /// The first event of that step.
     event: u64,
-    occasion: Occasion,
+    occasion: StepKind,
     damaged: Vec<(MemberId, Failure)>,
 }
 
 impl Origin {
     /// `None` if the run holds.
     pub fn find(case: &Case) -> Option<Self> {
-        let (mut steps, mut occasion) = (0_u64, Occasion::Other);
+        let (mut steps, mut occasion) = (0_u64, StepKind::Other);
         let (failure, event) = run_while(case, |world| {
-            (steps, occasion) = (steps + 1, world.occasion());
+            (steps, occasion) = (steps + 1, world.next_step_kind());
             true
         });
-        let own = Self {
+        let at_failure = Self {
             event,
             occasion,
             damage: failure?,
             is_latent: false,
         };
-        let latent = steps.checked_sub(1).and_then(|step| latent(case, step));
-        Some(latent.unwrap_or(own))
+        let latent = steps
+            .checked_sub(1)
+            .and_then(|step| find_latent_damage(case, step));
+        Some(latent.unwrap_or(at_failure))
     }
 
     /// When, and what was wrong then, with the names of the run's record.
@@ -69,68 +71,71 @@ impl Origin {
             damage,
             is_latent,
         } = self;
-        let what = match is_latent {
+        let intro = match is_latent {
             true => "Before any check noticed, the state first became invalid",
             false => "The failure was detected",
         };
-        let damage = record.plain(&damage.message);
-        format!("{what} at event {event}, {occasion}: {damage}")
+        let damage = record.simplify(&damage.message);
+        format!("{intro} at event {event}, {occasion}: {damage}")
     }
 
     /// Whether the same went wrong in the same way, while the same was done.
     pub fn is_like(&self, other: &Self) -> bool {
-        self.occasion == other.occasion && self.damage.is_like(&other.damage)
+        self.occasion == other.occasion && self.damage.is_equivalent(&other.damage)
     }
 }
 
 /// The oldest damage of those that are there after this step.
-fn latent(case: &Case, step: u64) -> Option<Origin> {
+fn find_latent_damage(case: &Case, step: u64) -> Option<Origin> {
     let last = inspect(case, &[step]).pop();
-    let mut since = last.filter(|it| !it.damaged.is_empty())?;
-    let mut sound = 0;
-    while sound + 1 < since.step {
-        let stride = (since.step - sound).div_ceil(INSPECTIONS);
-        let steps = (sound + stride..since.step).step_by(stride as usize);
+    let mut earliest = last.filter(|it| !it.damaged.is_empty())?;
+    let mut last_clean_step = 0;
+    while last_clean_step + 1 < earliest.step {
+        let stride = (earliest.step - last_clean_step).div_ceil(INSPECTIONS);
+        let steps = (last_clean_step + stride..earliest.step).step_by(stride as usize);
         for mut earlier in inspect(case, &steps.collect::<Vec<_>>()).into_iter().rev() {
             // What has healed since has not led to the failure.
-            let lasts = |member: &MemberId| since.damaged.iter().any(|(it, _)| it == member);
-            earlier.damaged.retain(|(member, _)| lasts(member));
+            let is_still_damaged =
+                |member: &MemberId| earliest.damaged.iter().any(|(it, _)| it == member);
+            earlier
+                .damaged
+                .retain(|(member, _)| is_still_damaged(member));
             if earlier.damaged.is_empty() {
-                sound = earlier.step;
+                last_clean_step = earlier.step;
                 break;
             }
-            since = earlier;
+            earliest = earlier;
         }
     }
     Some(Origin {
-        event: since.event,
-        occasion: since.occasion,
-        damage: since.damaged.swap_remove(0).1,
+        event: earliest.event,
+        occasion: earliest.occasion,
+        damage: earliest.damaged.swap_remove(0).1,
         is_latent: true,
     })
 }
 
 /// Makes the run, and inspects it after each of these steps, which ascend.
-fn inspect(case: &Case, steps: &[u64]) -> Vec<Inspected> {
+fn inspect(case: &Case, steps: &[u64]) -> Vec<Inspection> {
     let mut inspected = Vec::new();
-    let (mut step, mut event, mut occasion) = (0, 0, Occasion::Other);
+    let (mut step, mut event, mut occasion) = (0, 0, StepKind::Other);
     run_while(case, |world| {
         if steps[inspected.len()] == step {
-            inspected.push(Inspected {
+            inspected.push(Inspection {
                 step,
                 event: world.events().min(event),
                 occasion,
-                damaged: damaged(world),
+                damaged: damaged_members(world),
             });
         }
-        (step, event, occasion) = (step + 1, world.events() + 1, world.occasion());
+        (step, event, occasion) = (step + 1, world.events() + 1, world.next_step_kind());
         inspected.len() < steps.len()
     });
     inspected
 }
 
 /// The members that hold something wrong, and what.
-fn damaged(world: &mut World) -> Vec<(MemberId, Failure)> {
+fn damaged_members(world: &mut World) -> Vec<(MemberId, Failure)> {
     let damaged = world.members().into_iter().filter_map(|member| {
         let damage = failure_of(|| world.inspect(member).err())?;
         Some((member, damage))
@@ -139,17 +144,20 @@ fn damaged(world: &mut World) -> Vec<(MemberId, Failure)> {
 }
 
 /// Makes the run for as long as that is wanted. What it failed with, and its events.
-fn run_while(case: &Case, goes_on: impl FnMut(&mut World) -> bool) -> (Option<Failure>, u64) {
+fn run_while(
+    case: &Case,
+    should_continue: impl FnMut(&mut World) -> bool,
+) -> (Option<Failure>, u64) {
     let mut world = None;
     let run = || {
         let new = World::new(case.seed, case.options.clone(), false);
         world
             .insert(new.with_policies(case.policies))
-            .run_while(goes_on)
+            .run_while(should_continue)
     };
-    let failure = decisions::with_chance(case.chance, || failure_of(run));
+    let failure = decisions::with_random_sources(case.chance, || failure_of(run));
     let events = world.map_or(0, |world| world.events());
-    effort::on_run(events);
+    budget::on_run(events);
     (failure, events)
 }
 
@@ -160,23 +168,23 @@ mod tests {
     use crate::run::run_at_most;
 
     #[test]
-    fn a_world_that_cannot_be_made_is_its_own_origin() {
-        let mut options = Options::draw(0);
+    fn panic_during_setup_has_origin_at_event_zero() {
+        let mut options = Options::sample(0);
         options.tick = std::time::Duration::MAX;
         let origin = Origin::find(&Case::new(0, options)).expect("its timers overflow");
         assert_eq!((origin.event, &*origin.damage.checker), (0, "panic"));
     }
 
     #[test]
-    fn inspections_find_nothing_in_sound_runs_and_change_nothing() {
+    fn inspections_of_correct_runs_find_no_damage_and_keep_the_trace() {
         for seed in 0..20 {
-            let case = Case::new(seed, Options::draw(seed));
+            let case = Case::new(seed, Options::sample(seed));
             let mut world = World::new(seed, case.options.clone(), false);
             let mut steps = 0_u64;
             let violation = world.run_while(|world| {
                 steps += 1;
                 if steps.is_multiple_of(499) {
-                    assert_eq!(damaged(world), [], "seed {seed}, step {steps}");
+                    assert_eq!(damaged_members(world), [], "seed {seed}, step {steps}");
                 }
                 world.events() < 20_000
             });

@@ -29,7 +29,7 @@ fn case() -> Case {
 }
 
 #[test]
-fn a_fault_is_told_by_its_kind_its_target_and_its_time() {
+fn fault_description_has_kind_target_and_time() {
     let names: Vec<_> = case().options.plan.iter().map(describe).collect();
     assert_eq!(
         names,
@@ -41,9 +41,9 @@ fn a_fault_is_told_by_its_kind_its_target_and_its_time() {
 }
 
 #[test]
-fn chance_that_decides_anew_changes_only_what_comes_after() {
+fn reseeding_changes_only_later_events() {
     let case = case();
-    let traces = |fresh: Option<Fresh>| {
+    let traces = |fresh: Option<Resample>| {
         let run = || branch(&case, &Edits::new(), fresh, 400);
         let ((trial, log), record) = crate::record::record(run);
         let lines: Vec<_> = (1..=trial.events)
@@ -53,7 +53,7 @@ fn chance_that_decides_anew_changes_only_what_comes_after() {
     };
     let (plain, none) = traces(None);
     assert!(none.is_empty());
-    let (fresh, edits) = traces(Some(Fresh {
+    let (fresh, edits) = traces(Some(Resample {
         events: 300..u64::MAX,
         salt: 5,
     }));
@@ -69,7 +69,7 @@ fn chance_that_decides_anew_changes_only_what_comes_after() {
 }
 
 #[test]
-fn two_runs_are_told_apart_where_they_part() {
+fn compare_finds_the_first_diverging_event() {
     let case = case();
     let mut other = case.clone();
     other.options.plan.retain(|fault| fault.kind != Kind::Crash);

@@ -3,14 +3,14 @@
 use std::fmt::Write as _;
 
 use super::{Cause, Need, fault_label, seconds};
-use crate::record::{Record, What, record};
+use crate::record::{EventKind, Record, record};
 use crate::run::{ASSERTED, Failure};
 use crate::shrink::{Failing, run_case};
 
 /// How many events before the failure are shown.
-const EVENTS: usize = 25;
+const RECENT_EVENTS: usize = 25;
 /// The length of a bar that stands for 100%.
-const BAR: u64 = 40;
+const BAR_WIDTH: u64 = 40;
 
 /// The violated property as a sentence.
 pub fn rule(failure: &Failure) -> &'static str {
@@ -26,20 +26,20 @@ pub fn first_look(failure: &Failure, record: &Record) -> String {
     let mut text = format!(
         "Violated property: {}\nFull evidence: {}\n",
         rule(failure),
-        record.plain(&failure.message)
+        record.simplify(&failure.message)
     );
     let last = record.events.last();
     let (end, at_ns) = last.map_or((0, 0), |event| (event.number, event.at_ns));
     let at = seconds(at_ns);
-    add(
+    add_line(
         &mut text,
         format_args!("Detected after event {end}, at {at} of simulated time."),
     );
     add_injected_faults(&mut text, record);
-    add(&mut text, "\nLast events before the failure:");
-    add(&mut text, "   event     seconds  where      what");
-    for moment in record.events.len().saturating_sub(EVENTS)..record.events.len() {
-        add(&mut text, record.event_line(moment));
+    add_line(&mut text, "\nLast events before the failure:");
+    add_line(&mut text, "   event     seconds  where      what");
+    for moment in record.events.len().saturating_sub(RECENT_EVENTS)..record.events.len() {
+        add_line(&mut text, record.event_line(moment));
     }
     text
 }
@@ -49,11 +49,11 @@ fn add_injected_faults(text: &mut String, record: &Record) {
     for event in &record.events {
         let at = seconds(event.at_ns);
         match event.what {
-            What::FaultBegins(fault, kind) => {
-                let (kind, place) = (fault_label(kind), record.place(event.place));
+            EventKind::FaultBegins(fault, kind) => {
+                let (kind, place) = (fault_label(kind), record.location_name(event.place));
                 lines.push((fault, format!("  {kind} ({place}) at {at}")));
             }
-            What::FaultEnds(fault) => {
+            EventKind::FaultEnds(fault) => {
                 if let Some((_, line)) = lines.iter_mut().rfind(|(it, _)| *it == fault) {
                     *line += &format!(", ended at {at}");
                 }
@@ -62,12 +62,12 @@ fn add_injected_faults(text: &mut String, record: &Record) {
         }
     }
     let none = if lines.is_empty() { " none" } else { "" };
-    add(
+    add_line(
         text,
         format_args!("Scheduled faults injected before the failure:{none}"),
     );
     for (_, line) in lines {
-        add(text, line);
+        add_line(text, line);
     }
 }
 
@@ -76,20 +76,20 @@ fn add_injected_faults(text: &mut String, record: &Record) {
 pub fn explain(cause: &Cause, small: &Failing, faults_before: usize) -> String {
     let (_, record) = record(|| run_case(&small.case, u64::MAX));
     let mut text = format!("{}.\n", cause.origin.sentence(&record));
-    add(
+    add_line(
         &mut text,
         format_args!(
             "Scheduled faults: {faults_before} in the original run, {} needed.",
             cause.needed().len()
         ),
     );
-    add(&mut text, turning_point(cause, small));
+    add_line(&mut text, turning_point(cause, small));
     if let (Some(nearest), Some(difference)) = (&cause.nearest, &cause.difference) {
-        add(
+        add_line(
             &mut text,
             format_args!("\nClosest passing run: {}.", nearest.change),
         );
-        add(
+        add_line(
             &mut text,
             format_args!("First difference: {}.", difference.sentence()),
         );
@@ -100,7 +100,7 @@ pub fn explain(cause: &Cause, small: &Failing, faults_before: usize) -> String {
             ("The passing run continues:", passes),
         ];
         for (title, lines) in parts {
-            add(&mut text, format_args!("\n{title}\n{}", lines.join("\n")));
+            add_line(&mut text, format_args!("\n{title}\n{}", lines.join("\n")));
         }
     }
     if !cause.faults.is_empty() {
@@ -110,16 +110,16 @@ pub fn explain(cause: &Cause, small: &Failing, faults_before: usize) -> String {
     if cause.deciding().is_none() {
         return text;
     }
-    add(
+    add_line(
         &mut text,
         "\nShare of reruns that fail when they replay up to an event and then use a new seed:",
     );
-    add(&mut text, "  event failing");
+    add_line(&mut text, "  event failing");
     for it in &cause.curve {
         let percent = it.share.percent();
-        let bar = "#".repeat((percent * BAR / 100) as usize);
+        let bar = "#".repeat((percent * BAR_WIDTH / 100) as usize);
         let row = format!("{:>7} {percent:>6}% {bar}", it.event);
-        add(&mut text, row.trim_end());
+        add_line(&mut text, row.trim_end());
     }
     text
 }
@@ -144,7 +144,7 @@ fn turning_point(cause: &Cause, small: &Failing) -> String {
 }
 
 fn add_fault_table(text: &mut String, cause: &Cause) {
-    add(
+    add_line(
         text,
         "\nSeeds that still fail when one fault is removed, moved, or swapped with the next fault:",
     );
@@ -152,7 +152,7 @@ fn add_fault_table(text: &mut String, cause: &Cause) {
     let width = width.unwrap_or_default();
     let mut row = |fault: &str, cells: [String; 5], verdict: &str| {
         let cells = cells.map(|cell| format!("{cell:>10}")).join(" ");
-        add(text, format_args!("{fault:<width$} {cells}  {verdict}"));
+        add_line(text, format_args!("{fault:<width$} {cells}  {verdict}"));
     };
     let titles = ["unchanged", "removed", "earlier", "later", "swapped"];
     row("fault", titles.map(str::to_owned), "verdict");
@@ -169,6 +169,6 @@ fn add_fault_table(text: &mut String, cause: &Cause) {
     }
 }
 
-fn add(text: &mut String, line: impl std::fmt::Display) {
+fn add_line(text: &mut String, line: impl std::fmt::Display) {
     writeln!(text, "{line}").expect("writing to a string cannot fail");
 }

@@ -16,14 +16,14 @@ pub type Urls = BTreeMap<MemberId, Vec<String>>;
 /// Those after each entry that changed them.
 #[derive(Debug)]
 pub struct Addresses {
-    after: BTreeMap<u64, Urls>,
+    by_index: BTreeMap<u64, Urls>,
     removed: Vec<MemberId>,
 }
 
 impl Default for Addresses {
     fn default() -> Self {
         Self {
-            after: BTreeMap::from([(0, Urls::new())]),
+            by_index: BTreeMap::from([(0, Urls::new())]),
             removed: Vec::new(),
         }
     }
@@ -38,14 +38,14 @@ impl Addresses {
         let data = entry.data.clone().unwrap_or_default();
         let change = ConfChange::decode(data).expect("a conf change that was committed");
         let mut urls = self.at(entry.index).clone();
-        if self.change(&mut urls, &change).is_some() {
-            self.after.insert(entry.index, urls);
+        if self.apply_change(&mut urls, &change).is_some() {
+            self.by_index.insert(entry.index, urls);
         }
     }
 
     /// `None` if the change changes no address: a member that is there is only promoted, and none gets an address of
     /// another.
-    fn change(&mut self, urls: &mut Urls, change: &ConfChange) -> Option<()> {
+    fn apply_change(&mut self, urls: &mut Urls, change: &ConfChange) -> Option<()> {
         let member = MemberId(change.node_id);
         if change.kind() == Ok(ConfChangeType::ConfChangeRemoveNode) {
             self.removed.push(member);
@@ -66,22 +66,24 @@ impl Addresses {
 
     /// Those after an entry.
     pub fn at(&self, index: u64) -> &Urls {
-        let found = self.after.range(..=index).next_back();
+        let found = self.by_index.range(..=index).next_back();
         found.expect("those of nobody").1
     }
 
     /// Where a member that has applied everything up to `applied` tells its transport to look for the others.
-    pub fn check_told(
+    pub fn check_transport(
         &self,
         facts: &mut Facts,
         member: MemberId,
         applied: u64,
-        told: &Urls,
+        transport_urls: &Urls,
     ) -> Result<(), Violation> {
         let expected = self.at(applied);
         let mut others = expected.iter().filter(|(id, _)| **id != member);
-        let is_same = others.by_ref().all(|(id, urls)| told.get(id) == Some(urls))
-            && told
+        let is_same = others
+            .by_ref()
+            .all(|(id, urls)| transport_urls.get(id) == Some(urls))
+            && transport_urls
                 .keys()
                 .all(|id| expected.contains_key(id) && *id != member);
         facts.expect("members.urls", is_same, || {
@@ -89,7 +91,7 @@ impl Addresses {
                 "{} gave its transport the peer URLs {} at applied index {applied}, but the \
                  committed log gives {}",
                 show::member(member),
-                show_urls(told, None),
+                show_urls(transport_urls, None),
                 show_urls(expected, Some(member))
             )
         })
@@ -139,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_follow_from_the_log_and_others_are_seen() {
+    fn peer_urls_follow_the_log_and_mismatches_are_detected() {
         use ConfChangeType::{ConfChangeAddNode, ConfChangeRemoveNode, ConfChangeUpdateNode};
         let (a, b) = (MemberId(1), MemberId(2));
         let mut addresses = Addresses::default();
@@ -164,17 +166,19 @@ mod tests {
         addresses.check(&mut facts, a, 5, &found).unwrap();
         let late = addresses.check(&mut facts, a, 6, &found).unwrap_err();
         assert_eq!(late.property, "members.urls");
-        let told = |urls: &[(MemberId, &str)]| {
+        let accepts = |urls: &[(MemberId, &str)]| {
             let urls = urls.iter().map(|(id, url)| (*id, vec![(*url).to_owned()]));
-            let told = urls.collect();
+            let accepts = urls.collect();
             let mut facts = Facts::new();
-            addresses.check_told(&mut facts, a, 5, &told).is_ok()
+            addresses
+                .check_transport(&mut facts, a, 5, &accepts)
+                .is_ok()
         };
-        assert!(told(&[(b, "http://b")]));
+        assert!(accepts(&[(b, "http://b")]));
         assert!(
-            !told(&[]) && !told(&[(b, "http://a")]),
+            !accepts(&[]) && !accepts(&[(b, "http://a")]),
             "not told, or wrongly"
         );
-        assert!(!told(&[(a, "http://c"), (b, "http://b")]), "itself");
+        assert!(!accepts(&[(a, "http://c"), (b, "http://b")]), "itself");
     }
 }

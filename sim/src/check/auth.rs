@@ -9,10 +9,11 @@ use quorate_core::error::RequestError;
 use quorate_core::types::MemberId;
 
 use super::{Facts, Violation, show};
-use crate::model::{Auth, Who, unreadable_password};
+pub use crate::compat::check_auth::*;
+use crate::model::{Auth, AuthCaller, unreadable_password};
 
 /// Whether an error is a decision about users.
-pub fn is_decision(error: &RequestError) -> bool {
+pub fn is_auth_error(error: &RequestError) -> bool {
     use RequestError as Error;
     matches!(
         error,
@@ -40,45 +41,45 @@ pub fn check_read(
     facts: &mut Facts,
     member: MemberId,
     (rules, expected): (&Rules, &Auth),
-    who: &Identity,
+    identity: &Identity,
     (key, end): (&[u8], &[u8]),
 ) -> Result<Result<(), RequestError>, Violation> {
-    let asks = Who {
-        user: &who.user,
-        revision: who.revision,
+    let caller = AuthCaller {
+        user: &identity.user,
+        revision: identity.revision,
     };
-    let decided = rules.permit_range(who, key, end);
-    let wanted = expected.permits(asks, key, end, false);
-    facts.expect("auth.decision", decided == wanted, || {
+    let decision = rules.permit_range(identity, key, end);
+    let wanted = expected.permits(caller, key, end, false);
+    facts.expect("auth.decision", decision == wanted, || {
         format!(
             "{} made the wrong decision on a read of {} by {}: {}",
             show::member(member),
             show::keys(key, end),
-            user(who),
-            decisions(&decided, &wanted)
+            show_user(identity),
+            show_decisions(&decision, &wanted)
         )
     })?;
-    Ok(decided)
+    Ok(decision)
 }
 
 /// A member has decided whether a user may see or renew leases. One that leaves its cluster refuses without a decision.
 pub fn check_permit(
     facts: &mut Facts,
     member: MemberId,
-    (decided, wanted): (&Result<(), RequestError>, &Result<(), RequestError>),
-    who: &Identity,
+    (decision, wanted): (&Result<(), RequestError>, &Result<(), RequestError>),
+    identity: &Identity,
     lease: Option<i64>,
 ) -> Result<(), Violation> {
-    if *decided == Err(RequestError::Stopped) {
+    if *decision == Err(RequestError::Stopped) {
         return Ok(());
     }
-    facts.expect("auth.decision", decided == wanted, || {
+    facts.expect("auth.decision", decision == wanted, || {
         let leases = lease.map_or("all leases".to_owned(), |id| format!("lease {id}"));
         format!(
             "{} made the wrong lease access decision for {} and {leases}: {}",
             show::member(member),
-            user(who),
-            decisions(decided, wanted)
+            show_user(identity),
+            show_decisions(decision, wanted)
         )
     })
 }
@@ -112,7 +113,7 @@ pub fn check_stored(
     stored: &AuthContents,
     expected: &Auth,
 ) -> Result<(), Violation> {
-    facts.expect("auth.stored", expected.is_in(stored), || {
+    facts.expect("auth.stored", expected.matches_stored(stored), || {
         let users = show::list(stored.users.iter().map(|user| show::quoted(&user.name)));
         let roles = show::list(stored.roles.iter().map(|role| show::quoted(&role.name)));
         format!(
@@ -126,14 +127,14 @@ pub fn check_stored(
     })
 }
 
-fn user(who: &Identity) -> String {
-    match who.user.as_str() {
+fn show_user(identity: &Identity) -> String {
+    match identity.user.as_str() {
         "" => "an anonymous client".to_owned(),
-        name => format!("user {name:?} (auth revision {})", who.revision),
+        name => format!("user {name:?} (auth revision {})", identity.revision),
     }
 }
 
-fn decisions(decided: &Result<(), RequestError>, wanted: &Result<(), RequestError>) -> String {
+fn show_decisions(decided: &Result<(), RequestError>, wanted: &Result<(), RequestError>) -> String {
     let [decided, wanted] = [decided, wanted].map(|decision| match decision {
         Ok(()) => "access granted".to_owned(),
         Err(error) => show::error(error),
@@ -153,7 +154,7 @@ mod tests {
     use crate::model::Model;
 
     /// Auth on; ann may read the key `a`.
-    fn expected() -> Model {
+    fn model_with_auth() -> Model {
         let mut model = Model::new(1);
         let user = |name: &str| pb::InternalRaftRequest {
             auth_user_add: Some(pb::AuthUserAddRequest {
@@ -178,7 +179,7 @@ mod tests {
         let permission = pb::InternalRaftRequest {
             auth_role_grant_permission: Some(pb::AuthRoleGrantPermissionRequest {
                 name: "reader".to_owned(),
-                perm: Some(reads("a")),
+                perm: Some(read_permission("a")),
             }),
             ..Default::default()
         };
@@ -203,7 +204,7 @@ mod tests {
         model
     }
 
-    fn reads(key: &'static str) -> Permission {
+    fn read_permission(key: &'static str) -> Permission {
         Permission {
             perm_type: 0,
             key: key.into(),
@@ -223,7 +224,7 @@ mod tests {
             users: vec![user("ann", "reader"), user("root", "root")],
             roles: vec![Role {
                 name: "reader".into(),
-                key_permission: vec![reads(key)],
+                key_permission: vec![read_permission(key)],
             }],
         }
     }
@@ -231,22 +232,22 @@ mod tests {
     const A: MemberId = MemberId(1);
 
     #[test]
-    fn a_member_that_leaves_decides_nothing() {
+    fn stopped_error_is_not_an_auth_decision() {
         let ann = Identity {
             user: "ann".to_owned(),
             revision: 7,
         };
         let denied = Err(RequestError::PermissionDenied);
-        let check = |decided| {
-            check_permit(&mut Facts::new(), A, (&decided, &denied), &ann, Some(7)).is_ok()
+        let check = |decision| {
+            check_permit(&mut Facts::new(), A, (&decision, &denied), &ann, Some(7)).is_ok()
         };
         assert!(check(denied.clone()) && check(Err(RequestError::Stopped)));
         assert!(!check(Ok(())) && !check(Err(RequestError::UserNotFound)));
     }
 
     #[test]
-    fn a_member_that_decides_otherwise_is_seen() {
-        let model = expected();
+    fn detects_wrong_auth_decision() {
+        let model = model_with_auth();
         let ann = Identity {
             user: "ann".to_owned(),
             revision: 7,
@@ -268,8 +269,8 @@ mod tests {
     }
 
     #[test]
-    fn an_image_with_other_rules_is_seen() {
-        let model = expected();
+    fn detects_wrong_auth_data_in_checkpoint() {
+        let model = model_with_auth();
         let check = |contents: &AuthContents| {
             check_stored(&mut Facts::new(), A, 7, contents, model.auth_at(7)).is_ok()
         };

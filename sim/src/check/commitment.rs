@@ -9,9 +9,10 @@ use quorate_core::types::MemberId;
 use super::raft::Position;
 use super::shadow::ShadowLog;
 use super::{Facts, Violation, show};
+pub use crate::compat::check_commitment::*;
 
 /// A member went from one position to another with this log, and is the first to call its last entry committed.
-pub fn check_first(
+pub fn check_first_commit(
     facts: &mut Facts,
     member: MemberId,
     log: &ShadowLog,
@@ -19,17 +20,17 @@ pub fn check_first(
     now: Position,
 ) -> Result<(), Violation> {
     // Between two positions it may have heard of another leader.
-    let led = match (before.leads, now.leads) {
+    let leader_term = match (before.leads, now.leads) {
         (_, true) => Some(now.term),
         (true, false) => Some(before.term),
         (false, false) => None,
     };
     let term = log.term(now.committed);
-    facts.expect("raft.own-term", led.is_some() && term == led, || {
+    facts.expect("raft.own-term", leader_term.is_some() && term == leader_term, || {
         let (index, term) = (now.committed, term.unwrap_or_default());
-        match led {
-            Some(led) => format!(
-                "{}, the leader in term {led}, committed up to entry {index} from term {term} \
+        match leader_term {
+            Some(leader_term) => format!(
+                "{}, the leader in term {leader_term}, committed up to entry {index} from term {term} \
                  without committing an entry from its own term",
                 show::member(member)
             ),
@@ -50,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_entry_of_an_earlier_term_that_is_committed_by_counting_is_seen() {
+    fn detects_commit_of_earlier_term_entry_by_counting_replicas() {
         let mut log = ShadowLog::default();
         assert!(log.append(&[2, 4].map(|term| Entry::normal(term, term / 2, Bytes::new()))));
         let at = |term, committed, leads| Position {
@@ -59,8 +60,9 @@ mod tests {
             applied: 0,
             leads,
         };
-        let check =
-            |before, now| check_first(&mut Facts::new(), MemberId(1), &log, before, now).is_ok();
+        let check = |before, now| {
+            check_first_commit(&mut Facts::new(), MemberId(1), &log, before, now).is_ok()
+        };
         let leader = at(4, 0, true);
         assert!(check(leader, at(4, 2, true)), "with one of its own");
         assert!(!check(leader, at(4, 1, true)), "figure 8");

@@ -18,14 +18,14 @@ pub fn check(
     expected: &Members,
 ) -> Result<(), Violation> {
     // Raft names nobody twice.
-    let are = |ids: &[u64], members: &BTreeSet<MemberId>| {
+    let same_members = |ids: &[u64], members: &BTreeSet<MemberId>| {
         ids.len() == members.len() && ids.iter().all(|id| members.contains(&MemberId(*id)))
     };
     // Members change one at a time: no member ever counts by two sets at once.
     let is_joint = !found.voters_outgoing.is_empty() || !found.learners_next.is_empty();
     let is_same = !is_joint
-        && are(&found.voters, &expected.voters)
-        && are(&found.learners, &expected.learners);
+        && same_members(&found.voters, &expected.voters)
+        && same_members(&found.learners, &expected.learners);
     facts.expect("raft.conf-state", is_same, || {
         let ids = |ids: &[u64]| show::members(ids.iter().copied().map(MemberId));
         let joint = if is_joint {
@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_member_that_counts_by_others_is_seen() {
+    fn detects_wrong_raft_configuration() {
         let ids = |ids: &[u64]| ids.iter().copied().map(MemberId).collect::<BTreeSet<_>>();
         let expected = Members::new(ids(&[1, 2]), ids(&[3]));
         let check =

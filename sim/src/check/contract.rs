@@ -11,13 +11,14 @@ use quorate_core::types::MemberId;
 
 use super::ledger::Ledger;
 use super::{Facts, Violation, auth, show};
+pub use crate::compat::check_contract::*;
 
 /// Clocks are off by a tenth at most.
-const CLOCK_TENTHS: u32 = 10;
+const CLOCK_DRIFT_DIVISOR: u32 = 10;
 
 /// What kind of request it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Asked {
+pub enum RequestCategory {
     /// Something through the log.
     Proposal {
         /// It puts keys, itself or in a transaction.
@@ -44,7 +45,7 @@ pub fn check_once(
     facts: &mut Facts,
     ledger: &Ledger,
     from: u64,
-    shown_from: impl Fn(u64) -> u64,
+    log_start_of: impl Fn(u64) -> u64,
 ) -> Result<(), Violation> {
     for index in from..=ledger.last() {
         let committed = ledger.get(index).expect("within the ledger");
@@ -52,17 +53,17 @@ pub fn check_once(
             continue;
         };
         let payload = committed.entry.payload();
-        let first = shown_from(*id);
+        let first = log_start_of(*id);
         let is_same = |index: &&u64| {
             let other = ledger.get(**index).expect("within the ledger");
             **index >= first && other.entry.payload() == payload
         };
         let indexes: Vec<_> = ledger.indexes_of(*id).iter().filter(is_same).collect();
         facts.expect("contract.once", indexes.len() <= 1, || {
-            let places = indexes.iter().map(|index| format!("index {index}"));
+            let locations = indexes.iter().map(|index| format!("index {index}"));
             format!(
                 "request {id:x} was committed more than once, at {}",
-                places.collect::<Vec<_>>().join(" and ")
+                locations.collect::<Vec<_>>().join(" and ")
             )
         })?;
     }
@@ -75,15 +76,15 @@ pub fn check_id(
     ledger: &Ledger,
     member: MemberId,
     id: u64,
-    log_had: &Range<u64>,
+    log_at_startup: &Range<u64>,
 ) -> Result<(), Violation> {
     let mut indexes = ledger.indexes_of(id).iter();
-    let again = indexes.find(|index| log_had.contains(index));
-    facts.expect("contract.id", again.is_none(), || {
+    let reused_at = indexes.find(|index| log_at_startup.contains(index));
+    facts.expect("contract.id", reused_at.is_none(), || {
         format!(
             "{} reused the ID of request {id:x}, which is already in its log at index {}",
             show::member(member),
-            again.unwrap_or(&0)
+            reused_at.unwrap_or(&0)
         )
     })
 }
@@ -91,40 +92,44 @@ pub fn check_id(
 /// A member refuses a request that it has had for some time.
 pub fn check_error(
     facts: &mut Facts,
-    asked: Asked,
+    category: RequestCategory,
     error: &RequestError,
     waited: Duration,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<(), Violation> {
-    let has_waited = waited + patience / CLOCK_TENTHS >= patience;
-    let is_allowed = match (error, asked) {
-        (_, Asked::Other) => true,
+    let has_waited = waited + timeout / CLOCK_DRIFT_DIVISOR >= timeout;
+    let is_allowed = match (error, category) {
+        (_, RequestCategory::Other) => true,
         (RequestError::Timeout | RequestError::TimeoutDueToLeaderFail, _) => has_waited,
-        (RequestError::NotLeader | RequestError::LeaderChanged, asked) => asked == Asked::OfLeader,
+        (RequestError::NotLeader | RequestError::LeaderChanged, category) => {
+            category == RequestCategory::OfLeader
+        }
         (
             RequestError::Compacted | RequestError::FutureRev,
-            Asked::Proposal { has_revision, .. },
+            RequestCategory::Proposal { has_revision, .. },
         ) => has_revision,
-        (RequestError::LeaseNotFound, Asked::Proposal { puts, revokes, .. }) => puts || revokes,
-        (RequestError::LeaseExist, Asked::Proposal { grants, .. }) => grants,
-        (RequestError::KeyNotFound, Asked::Proposal { puts, .. }) => puts,
-        (RequestError::NoSpace, Asked::Proposal { puts, grants, .. }) => puts || grants,
+        (RequestError::LeaseNotFound, RequestCategory::Proposal { puts, revokes, .. }) => {
+            puts || revokes
+        }
+        (RequestError::LeaseExist, RequestCategory::Proposal { grants, .. }) => grants,
+        (RequestError::KeyNotFound, RequestCategory::Proposal { puts, .. }) => puts,
+        (RequestError::NoSpace, RequestCategory::Proposal { puts, grants, .. }) => puts || grants,
         (RequestError::RequestTooManyRequests, _) => true,
         // Which one it must be is what the entry's result says.
-        (RequestError::Corrupt, Asked::Proposal { .. }) => true,
-        (error, Asked::Proposal { .. }) => auth::is_decision(error),
+        (RequestError::Corrupt, RequestCategory::Proposal { .. }) => true,
+        (error, RequestCategory::Proposal { .. }) => auth::is_auth_error(error),
         _ => false,
     };
     facts.expect("contract.error", is_allowed, || {
-        let request = match asked {
-            Asked::Proposal { .. } => "a write",
-            Asked::Read => "a linearizable read",
-            Asked::OfLeader => "a leader-only request",
-            Asked::Other => "a request",
+        let request = match category {
+            RequestCategory::Proposal { .. } => "a write",
+            RequestCategory::Read => "a linearizable read",
+            RequestCategory::OfLeader => "a leader-only request",
+            RequestCategory::Other => "a request",
         };
         format!(
             "{request} failed with an error that is not valid for it: {} after {waited:?}, with a \
-             request timeout of {patience:?}",
+             request timeout of {timeout:?}",
             show::error(error)
         )
     })
@@ -141,9 +146,9 @@ mod tests {
     use crate::model::Model;
 
     #[test]
-    fn a_request_that_stands_in_the_log_twice_is_seen() {
+    fn detects_request_committed_twice() {
         let mut ledger = Ledger::new(Model::new(1));
-        let (mut facts, mut seen) = (Facts::new(), Vec::new());
+        let (mut facts, mut results) = (Facts::new(), Vec::new());
         for (index, id, key) in [(1, 7, "a"), (2, 8, "a"), (3, 7, "b"), (4, 7, "a")] {
             let request = pb::InternalRaftRequest {
                 id,
@@ -155,15 +160,15 @@ mod tests {
             };
             let payload = Bytes::from(request.encode_to_vec());
             ledger.push(Entry::normal(1, index, payload));
-            seen.push(check_once(&mut facts, &ledger, index, |_| 0).is_ok());
+            results.push(check_once(&mut facts, &ledger, index, |_| 0).is_ok());
         }
-        assert_eq!(seen, [true, true, true, false]);
+        assert_eq!(results, [true, true, true, false]);
         // The member's log began behind the first one when it gave out the id again.
         check_once(&mut facts, &ledger, 4, |_| 2).unwrap();
     }
 
     #[test]
-    fn an_id_of_the_members_own_log_that_comes_again_is_seen() {
+    fn detects_reuse_of_request_id_from_own_log() {
         let mut ledger = Ledger::new(Model::new(1));
         for (index, id) in [(1, 7), (2, 8), (3, 9)] {
             let request = pb::InternalRaftRequest {
@@ -180,25 +185,25 @@ mod tests {
     }
 
     #[test]
-    fn errors_that_do_not_fit_are_seen() {
-        let put = Asked::Proposal {
+    fn detects_errors_invalid_for_the_request() {
+        let put = RequestCategory::Proposal {
             puts: true,
             has_revision: false,
             grants: false,
             revokes: false,
         };
-        let patience = Duration::from_secs(5);
-        let check = |asked, error, seconds| {
+        let timeout = Duration::from_secs(5);
+        let check = |category, error, seconds| {
             let waited = Duration::from_secs(seconds);
-            check_error(&mut Facts::new(), asked, &error, waited, patience).is_ok()
+            check_error(&mut Facts::new(), category, &error, waited, timeout).is_ok()
         };
         assert!(check(put, RequestError::Timeout, 5));
         assert!(!check(put, RequestError::Timeout, 3), "too early");
         assert!(check(put, RequestError::LeaseNotFound, 0));
         assert!(!check(put, RequestError::Compacted, 0));
         assert!(!check(put, RequestError::LeaseExist, 0));
-        assert!(check(Asked::OfLeader, RequestError::NotLeader, 0));
-        assert!(!check(Asked::Read, RequestError::NotLeader, 0));
-        assert!(!check(Asked::Read, RequestError::Corrupt, 0));
+        assert!(check(RequestCategory::OfLeader, RequestError::NotLeader, 0));
+        assert!(!check(RequestCategory::Read, RequestError::NotLeader, 0));
+        assert!(!check(RequestCategory::Read, RequestError::Corrupt, 0));
     }
 }

@@ -7,10 +7,11 @@ use quorate_core::types::MemberId;
 use quorate_proto::etcdserverpb::AlarmMember;
 
 use super::{Facts, Violation, show};
+pub use crate::compat::check_convergence::*;
 
 /// What a member holds in the end.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Ending {
+pub struct FinalState {
     /// The applied index.
     pub applied: u64,
     /// The store's revision.
@@ -27,7 +28,11 @@ pub struct Ending {
 
 /// Nothing works although faults have ended: that is excused only by disks of which too many hold what was never written
 /// there, so that no quorum of voters can have all of the log.
-pub fn check_excuse(facts: &mut Facts, intact: usize, members: usize) -> Result<(), Violation> {
+pub fn check_stall_is_justified(
+    facts: &mut Facts,
+    intact: usize,
+    members: usize,
+) -> Result<(), Violation> {
     facts.expect("converge.live", 2 * intact <= members, || {
         format!(
             "the cluster is not making progress, although {intact} of its {members} members have \
@@ -37,20 +42,20 @@ pub fn check_excuse(facts: &mut Facts, intact: usize, members: usize) -> Result<
 }
 
 /// Compares the members with each other.
-pub fn check(facts: &mut Facts, endings: &BTreeMap<MemberId, Ending>) -> Result<(), Violation> {
-    let Some((reference, first)) = endings.first_key_value() else {
+pub fn check(facts: &mut Facts, states: &BTreeMap<MemberId, FinalState>) -> Result<(), Violation> {
+    let Some((reference, first)) = states.first_key_value() else {
         return Err(Violation::new(
             "converge.equal",
             "the cluster has no members",
         ));
     };
-    for (member, ending) in endings {
-        facts.expect("converge.equal", ending == first, || {
+    for (member, state) in states {
+        facts.expect("converge.equal", state == first, || {
             format!(
                 "{} ended in a different state than {}: {}",
                 show::member(*member),
                 show::member(*reference),
-                show::difference(ending, first)
+                show::difference(state, first)
             )
         })?;
     }
@@ -58,26 +63,26 @@ pub fn check(facts: &mut Facts, endings: &BTreeMap<MemberId, Ending>) -> Result<
 }
 
 /// Compares the checkpoints that all members wrote at one applied index.
-pub fn check_images(
+pub fn check_checkpoints(
     facts: &mut Facts,
-    images: &BTreeMap<MemberId, Bytes>,
+    checkpoints: &BTreeMap<MemberId, Bytes>,
 ) -> Result<(), Violation> {
-    let Some((first, image)) = images.first_key_value() else {
+    let Some((first, checkpoint)) = checkpoints.first_key_value() else {
         return Err(Violation::new(
             "converge.images",
             "the cluster has no members",
         ));
     };
-    for (member, other) in images {
-        let is_equal = !other.is_empty() && other == image;
+    for (member, other) in checkpoints {
+        let is_equal = !other.is_empty() && other == checkpoint;
         facts.expect("converge.images", is_equal, || {
-            let place = image.iter().zip(other).position(|(one, two)| one != two);
-            let (length, others) = (image.len(), other.len());
-            let offset = place.unwrap_or(length.min(others));
-            match others {
+            let mismatch = checkpoint.iter().zip(other).position(|(one, two)| one != two);
+            let (length, other_length) = (checkpoint.len(), other.len());
+            let offset = mismatch.unwrap_or(length.min(other_length));
+            match other_length {
                 0 => format!("{} has no checkpoint on its disk", show::member(*member)),
                 _ => format!(
-                    "the checkpoints of {} ({length} bytes) and {} ({others} bytes) differ from \
+                    "the checkpoints of {} ({length} bytes) and {} ({other_length} bytes) differ from \
                      byte offset {offset}",
                     show::member(*first),
                     show::member(*member)
@@ -110,29 +115,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_damage_to_half_of_the_disks_is_an_excuse() {
+    fn stall_is_justified_only_without_a_majority_of_intact_disks() {
         let mut facts = Facts::new();
-        check_excuse(&mut facts, 1, 3).unwrap();
-        check_excuse(&mut facts, 2, 4).unwrap();
-        let refused = check_excuse(&mut facts, 2, 3);
+        check_stall_is_justified(&mut facts, 1, 3).unwrap();
+        check_stall_is_justified(&mut facts, 2, 4).unwrap();
+        let refused = check_stall_is_justified(&mut facts, 2, 3);
         assert_eq!(refused.unwrap_err().property, "converge.live");
-        assert!(check_excuse(&mut facts, 3, 5).is_err());
+        assert!(check_stall_is_justified(&mut facts, 3, 5).is_err());
     }
 
     #[test]
-    fn checkpoints_that_differ_are_seen() {
+    fn detects_differing_checkpoints() {
         let mut facts = Facts::new();
-        let mut images = BTreeMap::from([(MemberId(1), Bytes::from_static(b"same"))]);
-        images.insert(MemberId(2), Bytes::from_static(b"same"));
-        check_images(&mut facts, &images).unwrap();
-        images.insert(MemberId(3), Bytes::from_static(b"sane"));
-        assert!(check_images(&mut facts, &images).is_err());
-        assert!(check_images(&mut facts, &BTreeMap::new()).is_err());
+        let mut checkpoints = BTreeMap::from([(MemberId(1), Bytes::from_static(b"same"))]);
+        checkpoints.insert(MemberId(2), Bytes::from_static(b"same"));
+        check_checkpoints(&mut facts, &checkpoints).unwrap();
+        checkpoints.insert(MemberId(3), Bytes::from_static(b"sane"));
+        assert!(check_checkpoints(&mut facts, &checkpoints).is_err());
+        assert!(check_checkpoints(&mut facts, &BTreeMap::new()).is_err());
     }
 
     #[test]
-    fn members_that_end_differently_are_seen() {
-        let ending = Ending {
+    fn detects_differing_final_states() {
+        let state = FinalState {
             applied: 7,
             revision: 5,
             compacted: -1,
@@ -140,38 +145,38 @@ mod tests {
             earlier: Some((3, 4)),
             alarms: Vec::new(),
         };
-        let mut endings = BTreeMap::from([(MemberId(1), ending.clone())]);
-        endings.insert(MemberId(2), ending.clone());
+        let mut states = BTreeMap::from([(MemberId(1), state.clone())]);
+        states.insert(MemberId(2), state.clone());
         let mut facts = Facts::new();
-        check(&mut facts, &endings).unwrap();
+        check(&mut facts, &states).unwrap();
         for other in [
-            Ending {
+            FinalState {
                 hash: 8,
-                ..ending.clone()
+                ..state.clone()
             },
-            Ending {
+            FinalState {
                 applied: 8,
-                ..ending.clone()
+                ..state.clone()
             },
-            Ending {
+            FinalState {
                 revision: 6,
-                ..ending.clone()
+                ..state.clone()
             },
-            Ending {
+            FinalState {
                 compacted: 2,
-                ..ending.clone()
+                ..state.clone()
             },
-            Ending {
+            FinalState {
                 alarms: vec![AlarmMember::default()],
-                ..ending.clone()
+                ..state.clone()
             },
-            Ending {
+            FinalState {
                 earlier: Some((3, 5)),
-                ..ending.clone()
+                ..state.clone()
             },
         ] {
-            endings.insert(MemberId(3), other);
-            assert!(check(&mut facts, &endings).is_err());
+            states.insert(MemberId(3), other);
+            assert!(check(&mut facts, &states).is_err());
         }
         assert!(check(&mut facts, &BTreeMap::new()).is_err());
         check_leases(&mut facts, MemberId(1), &[3], &[3]).unwrap();

@@ -13,23 +13,23 @@ use super::{Facts, Violation, show};
 /// Whose data were altered, and what followed.
 #[derive(Debug, Default)]
 pub struct Corruption {
-    altered: BTreeSet<MemberId>,
+    corrupted: BTreeSet<MemberId>,
 }
 
 impl Corruption {
     /// What a member holds was altered, or it has taken over what was.
     pub fn alter(&mut self, member: MemberId) {
-        self.altered.insert(member);
+        self.corrupted.insert(member);
     }
 
     /// Whether what a member holds may not be what the log makes.
     pub fn is_altered(&self, member: MemberId) -> bool {
-        self.altered.contains(&member)
+        self.corrupted.contains(&member)
     }
 
     /// Whether anybody was altered.
-    pub fn is_anybody(&self) -> bool {
-        !self.altered.is_empty()
+    pub fn any_altered(&self) -> bool {
+        !self.corrupted.is_empty()
     }
 
     /// A member of a cluster with so many voters has compared data.
@@ -37,19 +37,23 @@ impl Corruption {
         &self,
         facts: &mut Facts,
         voters: usize,
-        by: MemberId,
+        reporter: MemberId,
         findings: &[Finding],
     ) -> Result<(), Violation> {
-        let damage = findings.iter().find(|finding| finding.kind.is_damage());
+        let damage = findings.iter().find(|finding| finding.kind.is_corruption());
         let is_allowed = damage.is_none_or(|finding| match finding.member {
-            MemberId(0) => self.is_anybody(),
-            member => self.is_altered(member) || self.is_altered(by) || self.are_many(voters),
+            MemberId(0) => self.any_altered(),
+            member => {
+                self.is_altered(member)
+                    || self.is_altered(reporter)
+                    || self.at_least_half_corrupted(voters)
+            }
         });
         facts.expect("corruption.no-false-alarm", is_allowed, || {
             let finding = damage.expect("only a finding of damage fails the check");
             format!(
                 "{} reported corruption in intact data (suspect: {}): {}",
-                show::member(by),
+                show::member(reporter),
                 show::member(finding.member),
                 finding.kind
             )
@@ -58,8 +62,8 @@ impl Corruption {
 
     /// Whether the altered are no minority: snapshots of altered data make more of them, and where a majority decides who
     /// is wrong, it is then whoever was not altered.
-    fn are_many(&self, voters: usize) -> bool {
-        2 * self.altered.len() >= voters
+    fn at_least_half_corrupted(&self, voters: usize) -> bool {
+        2 * self.corrupted.len() >= voters
     }
 
     /// The alarm CORRUPT was raised for a member, by the request with this id. An altered member may take the others
@@ -71,22 +75,22 @@ impl Corruption {
         id: u64,
         member: MemberId,
     ) -> Result<(), Violation> {
-        facts.expect("corruption.no-false-alarm", self.is_anybody(), || {
+        facts.expect("corruption.no-false-alarm", self.any_altered(), || {
             format!(
                 "CORRUPT was raised for {}, but no data was corrupted",
                 show::member(member)
             )
         })?;
-        let mut altered = self.altered.iter();
-        let is_by_altered = altered.any(|altered| altered.0 & 0xffff == id >> 48);
+        let mut corrupted = self.corrupted.iter();
+        let is_raised_by_corrupted = corrupted.any(|corrupted| corrupted.0 & 0xffff == id >> 48);
         let is_right = self.is_altered(member)
             || member == MemberId(0)
-            || is_by_altered
-            || self.are_many(voters);
+            || is_raised_by_corrupted
+            || self.at_least_half_corrupted(voters);
         facts.expect("corruption.member", is_right, || {
-            let altered = show::members(self.altered.iter().copied());
+            let corrupted = show::members(self.corrupted.iter().copied());
             format!(
-                "CORRUPT was raised for {}, but the corrupted members are {altered}",
+                "CORRUPT was raised for {}, but the corrupted members are {corrupted}",
                 show::member(member)
             )
         })
@@ -109,11 +113,13 @@ mod tests {
     }
 
     #[test]
-    fn damage_that_was_not_done_is_seen() {
+    fn detects_false_corruption_report() {
         let (mut corruption, mut facts) = (Corruption::default(), Facts::new());
-        let by = MemberId(1);
-        corruption.on_compared(&mut facts, 3, by, &[]).unwrap();
-        let alarm = corruption.on_compared(&mut facts, 3, by, &[ahead(2)]);
+        let reporter = MemberId(1);
+        corruption
+            .on_compared(&mut facts, 3, reporter, &[])
+            .unwrap();
+        let alarm = corruption.on_compared(&mut facts, 3, reporter, &[ahead(2)]);
         assert_eq!(alarm.unwrap_err().property, "corruption.no-false-alarm");
         assert!(
             corruption
@@ -121,22 +127,24 @@ mod tests {
                 .is_err()
         );
         corruption.alter(MemberId(2));
-        let mut compare = |voters, of| corruption.on_compared(&mut facts, voters, by, &[ahead(of)]);
+        let mut compare =
+            |voters, of| corruption.on_compared(&mut facts, voters, reporter, &[ahead(of)]);
         compare(3, 2).unwrap();
         assert!(compare(3, 3).is_err());
         // Two of three hold the altered data after a snapshot: the majority takes the third for the wrong one.
         corruption.alter(MemberId(3));
-        let mut compare = |voters, of| corruption.on_compared(&mut facts, voters, by, &[ahead(of)]);
+        let mut compare =
+            |voters, of| corruption.on_compared(&mut facts, voters, reporter, &[ahead(of)]);
         compare(3, 1).unwrap();
         assert!(compare(5, 1).is_err());
     }
 
     #[test]
-    fn an_alarm_for_another_member_is_seen_unless_the_altered_one_raised_it() {
+    fn only_a_corrupted_member_may_blame_a_healthy_one() {
         let (mut corruption, mut facts) = (Corruption::default(), Facts::new());
         corruption.alter(MemberId(2));
-        let mut alarm = |by: u64, member| {
-            let raised = corruption.on_alarm(&mut facts, 3, by << 48 | 7, MemberId(member));
+        let mut alarm = |reporter: u64, member| {
+            let raised = corruption.on_alarm(&mut facts, 3, reporter << 48 | 7, MemberId(member));
             raised.map_err(|violation| violation.property)
         };
         assert_eq!(alarm(1, 2), Ok(()));

@@ -10,6 +10,7 @@ use super::ledger::Ledger;
 use super::raft::Raft;
 use super::shadow::Shadow;
 use super::{Facts, Violation, show};
+pub use crate::compat::check_durability::*;
 use crate::disk::SimDisk;
 
 /// A write is acknowledged at this moment.
@@ -27,16 +28,16 @@ pub fn on_ack(facts: &mut Facts, raft: &Raft, ledger: &Ledger, id: u64) -> Resul
 }
 
 /// What a log on a disk must hold if `shadow` was synced: its entries and its vote, or later ones.
-pub fn check_found(
+pub fn check_recovered(
     facts: &mut Facts,
     property: &'static str,
     member: MemberId,
     shadow: &Shadow,
-    found: &Found<'_>,
+    found: &RecoveredLog<'_>,
 ) -> Result<(), Violation> {
     let Shadow {
         durable,
-        hard_state: known,
+        hard_state: synced,
         ..
     } = shadow;
     let verb = match property {
@@ -44,10 +45,10 @@ pub fn check_found(
         _ => "lost",
     };
     let state = found.hard_state;
-    let keeps_vote = state.term > known.term
-        || (state.term == known.term && (state.vote == known.vote || known.vote == 0));
+    let keeps_vote = state.term > synced.term
+        || (state.term == synced.term && (state.vote == synced.vote || synced.vote == 0));
     facts.expect(property, keeps_vote, || {
-        let [state, known] = [&state, known].map(|state| match state.vote {
+        let [state, synced] = [&state, synced].map(|state| match state.vote {
             0 => format!("term {} and no vote", state.term),
             vote => format!(
                 "term {} and a vote for {}",
@@ -56,7 +57,7 @@ pub fn check_found(
             ),
         });
         format!(
-            "{} {verb} its term or vote: recovery finds {state}, but it had synced {known}",
+            "{} {verb} its term or vote: recovery finds {state}, but it had synced {synced}",
             show::member(member)
         )
     })?;
@@ -73,12 +74,12 @@ pub fn check_found(
             .term(entry.index)
             .is_none_or(|term| term < entry.term)
     };
-    let cut_at = found
+    let truncated_at = found
         .entries
         .iter()
         .find(replaces)
         .map_or(u64::MAX, |entry| entry.index);
-    let lost = (found.base + 1..=durable.last().min(cut_at - 1))
+    let lost = (found.base + 1..=durable.last().min(truncated_at - 1))
         .find(|&index| found.entry(index) != durable.entry(index));
     facts.expect(property, lost.is_none(), || {
         format!(
@@ -103,8 +104,8 @@ pub fn check_copy(
         return Ok(()); // The disk is damaged, which is said.
     };
     let is_right = |(index, entry): (u64, &Entry)| {
-        let known = shadow.durable.entry(index);
-        entry.index == index && known.is_none_or(|known| known == entry)
+        let synced = shadow.durable.entry(index);
+        entry.index == index && synced.is_none_or(|synced| synced == entry)
     };
     let wrong = (copied.first.0..).zip(entries).find(|it| !is_right(*it));
     facts.expect("durable.copied", wrong.is_none(), || {
@@ -121,7 +122,7 @@ pub fn check_copy(
 
 /// A log as recovery finds it.
 #[derive(Clone, Copy, Debug)]
-pub struct Found<'a> {
+pub struct RecoveredLog<'a> {
     /// The index of the checkpoint that the log follows.
     pub base: u64,
     /// The term of the entry there.
@@ -132,7 +133,7 @@ pub struct Found<'a> {
     pub hard_state: HardState,
 }
 
-impl<'a> From<&'a LogContents> for Found<'a> {
+impl<'a> From<&'a LogContents> for RecoveredLog<'a> {
     fn from(log: &'a LogContents) -> Self {
         Self {
             base: log.snapshot_index.0,
@@ -143,7 +144,7 @@ impl<'a> From<&'a LogContents> for Found<'a> {
     }
 }
 
-impl<'a> Found<'a> {
+impl<'a> RecoveredLog<'a> {
     /// The entry at an index, if the log held it.
     pub fn entry(&self, index: u64) -> Option<&'a Entry> {
         self.entries
@@ -152,7 +153,7 @@ impl<'a> Found<'a> {
 }
 
 /// Recovers the log from what is on the platter at this moment, as if the power went and nothing else survived.
-pub fn check_platter(
+pub fn check_power_loss(
     facts: &mut Facts,
     member: MemberId,
     disk: &SimDisk,
@@ -162,8 +163,8 @@ pub fn check_platter(
     if shadow.durable.last() == 0 {
         return Ok(());
     }
-    let image = disk.durable_image_of(&options.directory);
-    let recovered = wal::recover(image, options.clone()).map_err(|error| {
+    let durable_disk = disk.durable_copy_of(&options.directory);
+    let recovered = wal::recover(durable_disk, options.clone()).map_err(|error| {
         Violation::new(
             "durable.platter",
             format!(
@@ -176,13 +177,13 @@ pub fn check_platter(
         .snapshots
         .last()
         .map_or((0, 0), |snapshot| (snapshot.index.0, snapshot.term.0));
-    let found = Found {
+    let found = RecoveredLog {
         base,
         base_term,
         entries: &recovered.entries,
         hard_state: recovered.hard_state,
     };
-    check_found(facts, "durable.platter", member, shadow, &found)
+    check_recovered(facts, "durable.platter", member, shadow, &found)
 }
 
 #[cfg(test)]
@@ -214,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn a_platter_without_what_was_called_synced_is_seen() {
+    fn detects_write_reported_durable_without_fsync() {
         let disk = SimDisk::new(Stream::new(1, Purpose::Disk, 1), DiskFaults::default());
         let options = wal::Options {
             directory: "wal".to_owned(),
@@ -236,13 +237,13 @@ mod tests {
                 log.flush().unwrap();
             }
             shadow.written(write.number);
-            let checked = check_platter(&mut facts, A, &disk, &options, &shadow);
+            let checked = check_power_loss(&mut facts, A, &disk, &options, &shadow);
             assert_eq!(checked.is_ok(), is_synced);
         }
     }
 
     #[test]
-    fn a_copy_with_a_gap_or_another_entry_is_seen() {
+    fn detects_gap_or_wrong_entry_in_wal_copy() {
         let mut shadow = Shadow::default();
         for number in 1..=3 {
             let write = write(number, number);
@@ -262,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_before_the_quorum_is_seen() {
+    fn detects_ack_before_quorum_has_synced() {
         let (mut raft, mut facts) = (Raft::new(&[A, MemberId(2), MemberId(3)], 0), Facts::new());
         let mut ledger = Ledger::new(Model::new(1));
         let request = quorate_proto::etcdserverpb::InternalRaftRequest {

@@ -15,14 +15,16 @@ use quorate_core::boundary::Response;
 
 use super::ledger::Ledger;
 use super::{Facts, Violation, show};
+pub use crate::compat::check_history::*;
 use crate::history::{
-    Compare, Compared, Fault, Found, History, Is, KeyValue, Keys, Operation, Step,
+    CheckStats, Compare, CompareCondition, History, HistoryError, KeyValue, Keys, Operation, Step,
+    StepResult,
 };
 use crate::random::Stream;
 
 /// What the judge said of a falsified copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Tampered {
+pub enum TamperVerdict {
     /// It contradicts the log, and the judge rejects it.
     Seen,
     /// It contradicts the log, but another log would explain it.
@@ -39,49 +41,49 @@ pub fn check(
     ledger: &Ledger,
     history: &History,
     stream: &mut Stream,
-) -> Result<Tampered, Violation> {
-    let (inside, _) = agree(facts, ledger, history)?;
-    facts.expect("linearizable.history", inside.is_ok(), || {
-        let reason = inside.as_ref().err().map_or("", String::as_str);
+) -> Result<TamperVerdict, Violation> {
+    let (white_box, _) = cross_check(facts, ledger, history)?;
+    facts.expect("linearizable.history", white_box.is_ok(), || {
+        let reason = white_box.as_ref().err().map_or("", String::as_str);
         format!("the history that clients observed contradicts the committed log: {reason}")
     })?;
     let mut copy = history.clone();
     if !tamper(&mut copy, ledger, stream) {
-        return Ok(Tampered::Nothing);
+        return Ok(TamperVerdict::Nothing);
     }
-    let (inside, outside) = agree(facts, ledger, &copy)?;
-    Ok(match (inside, outside) {
-        (Ok(()), _) => Tampered::Harmless,
-        (Err(_), true) => Tampered::Explained,
-        (Err(_), false) => Tampered::Seen,
+    let (white_box, black_box) = cross_check(facts, ledger, &copy)?;
+    Ok(match (white_box, black_box) {
+        (Ok(()), _) => TamperVerdict::Harmless,
+        (Err(_), true) => TamperVerdict::Explained,
+        (Err(_), false) => TamperVerdict::Seen,
     })
 }
 
 /// Both verdicts: of the log, and of the judge; a violation if they cannot both be right.
-fn agree(
+fn cross_check(
     facts: &mut Facts,
     ledger: &Ledger,
     history: &History,
 ) -> Result<(Result<(), String>, bool), Violation> {
-    let (inside, outside) = (explain(ledger, history), history.judge());
+    let (white_box, black_box) = (check_against_log(ledger, history), history.check());
     let operations = history.0.len();
-    compare(facts, operations, &inside, &outside)?;
-    Ok((inside, outside.is_ok()))
+    compare_verdicts(facts, operations, &white_box, &black_box)?;
+    Ok((white_box, black_box.is_ok()))
 }
 
-fn compare(
+fn compare_verdicts(
     facts: &mut Facts,
     operations: usize,
-    inside: &Result<(), String>,
-    outside: &Result<Compared, Fault>,
+    white_box: &Result<(), String>,
+    black_box: &Result<CheckStats, HistoryError>,
 ) -> Result<(), Violation> {
     let is_decided = !matches!(
-        &outside,
-        Err(Fault::GaveUp { .. } | Fault::Malformed { .. })
+        &black_box,
+        Err(HistoryError::GaveUp { .. } | HistoryError::Malformed { .. })
     );
-    let agrees = is_decided && (outside.is_ok() || inside.is_err());
+    let agrees = is_decided && (black_box.is_ok() || white_box.is_err());
     facts.expect("linearizable.history", agrees, || {
-        let fault = outside
+        let fault = black_box
             .as_ref()
             .err()
             .map(ToString::to_string)
@@ -101,37 +103,38 @@ fn compare(
 
 /// Whether the log explains a history: each answer is the log's at its revision, the revisions follow real time, and
 /// nothing has changed these keys but what is in the history.
-fn explain(ledger: &Ledger, history: &History) -> Result<(), String> {
-    account(ledger, history, &floors(history)?)?;
+fn check_against_log(ledger: &Ledger, history: &History) -> Result<(), String> {
+    check_changes_have_writers(ledger, history, &revision_floors(history)?)?;
     for (number, operation) in history.0.iter().enumerate() {
-        explain_one(ledger, operation).map_err(|reason| format!("operation {number}: {reason}"))?;
+        check_response(ledger, operation)
+            .map_err(|reason| format!("operation {number}: {reason}"))?;
     }
     Ok(())
 }
 
 /// For each operation the highest revision of what had ended when it began; an error if an answer is not above its own.
-fn floors(history: &History) -> Result<Vec<i64>, String> {
+fn revision_floors(history: &History) -> Result<Vec<i64>, String> {
     let mut times = Vec::new();
     for (number, operation) in history.0.iter().enumerate() {
         times.push((operation.began_ns, true, number));
-        if let Some(answer) = &operation.answer {
-            times.push((answer.ended_ns, false, number));
+        if let Some(response) = &operation.answer {
+            times.push((response.ended_ns, false, number));
         }
     }
     // What ends at the moment at which something else begins has not ended before it.
-    times.sort_by_key(|(at_ns, begins, _)| (*at_ns, !begins));
+    times.sort_by_key(|(at_ns, is_start, _)| (*at_ns, !is_start));
     let mut floors = vec![0; history.0.len()];
     let mut highest = 0;
-    for (_, begins, number) in times {
-        let answer = history.0[number].answer.as_ref();
-        if begins {
+    for (_, is_start, number) in times {
+        let response = history.0[number].answer.as_ref();
+        if is_start {
             floors[number] = highest;
         }
-        let Some(answer) = answer else { continue };
-        let (revision, writes) = (answer.revision, answer.results.iter().any(writes));
-        if !begins {
+        let Some(response) = response else { continue };
+        let (revision, wrote) = (response.revision, response.results.iter().any(is_write));
+        if !is_start {
             highest = highest.max(revision);
-        } else if revision < highest || (writes && revision == highest) {
+        } else if revision < highest || (wrote && revision == highest) {
             return Err(format!(
                 "operation {number} returned revision {revision}, but an operation that finished \
                  before it started had already returned revision {highest}"
@@ -143,8 +146,12 @@ fn floors(history: &History) -> Result<Vec<i64>, String> {
 
 /// Each change of these keys is that of an answered operation, or may be that of one without an answer: it comes after
 /// everything that had ended when that one began.
-fn account(ledger: &Ledger, history: &History, floors: &[i64]) -> Result<(), String> {
-    let (mut keys, mut answered) = (BTreeSet::new(), BTreeSet::new());
+fn check_changes_have_writers(
+    ledger: &Ledger,
+    history: &History,
+    floors: &[i64],
+) -> Result<(), String> {
+    let (mut keys, mut completed) = (BTreeSet::new(), BTreeSet::new());
     let mut values: BTreeMap<_, i64> = BTreeMap::new();
     let mut deletions: BTreeMap<_, Vec<i64>> = BTreeMap::new();
     for (operation, floor) in history.0.iter().zip(floors) {
@@ -156,31 +163,31 @@ fn account(ledger: &Ledger, history: &History, floors: &[i64]) -> Result<(), Str
                     let lowest = lowest.or_insert(*floor);
                     *lowest = (*lowest).min(*floor);
                 }
-                Step::Get(wanted) | Step::Delete(wanted) => {
-                    keys.insert(wanted.key.as_bytes());
+                Step::Get(target) | Step::Delete(target) => {
+                    keys.insert(target.key.as_bytes());
                 }
             }
-            if let (Step::Delete(wanted), None) = (step, &operation.answer) {
-                let floors = deletions.entry(wanted.key.as_bytes()).or_default();
+            if let (Step::Delete(target), None) = (step, &operation.answer) {
+                let floors = deletions.entry(target.key.as_bytes()).or_default();
                 floors.push(*floor);
             }
         }
-        if let Some(answer) = &operation.answer
-            && answer.results.iter().any(writes)
+        if let Some(response) = &operation.answer
+            && response.results.iter().any(is_write)
         {
-            answered.insert(answer.revision);
+            completed.insert(response.revision);
         }
     }
     for change in ledger.model().changes_from(1) {
         let (key, revision) = (&change.kv.key[..], change.kv.mod_revision);
-        if !keys.contains(key) || answered.contains(&revision) {
+        if !keys.contains(key) || completed.contains(&revision) {
             continue;
         }
         let is_known = if change.deleted {
             // Any of those that may be it serves: the later changes may be them just as well.
             let floors = deletions.entry(key).or_default();
             let fits = floors.iter().position(|floor| *floor < revision);
-            fits.map(|place| floors.swap_remove(place)).is_some()
+            fits.map(|index| floors.swap_remove(index)).is_some()
         } else {
             let floor = values.get(&(key, &change.kv.value[..]));
             floor.is_some_and(|floor| *floor < revision)
@@ -192,46 +199,46 @@ fn account(ledger: &Ledger, history: &History, floors: &[i64]) -> Result<(), Str
     Ok(())
 }
 
-fn explain_one(ledger: &Ledger, operation: &Operation) -> Result<(), String> {
-    let Some(answer) = &operation.answer else {
+fn check_response(ledger: &Ledger, operation: &Operation) -> Result<(), String> {
+    let Some(response) = &operation.answer else {
         return Ok(());
     };
-    let (model, revision) = (ledger.model(), answer.revision);
+    let (model, revision) = (ledger.model(), response.revision);
     if revision > model.revision() {
         return Err(format!(
             "it returned revision {revision}, which was never committed"
         ));
     }
-    let writes = answer.results.iter().any(writes);
-    let before = revision - i64::from(writes);
+    let wrote = response.results.iter().any(is_write);
+    let before = revision - i64::from(wrote);
     let mod_revision = |key: &str| {
         let kv = model.get(key.as_bytes(), before);
         kv.map_or(0, |kv| kv.mod_revision)
     };
     let holds = |compare: &Compare| match &compare.is {
-        Is::ModRevision(revision) => mod_revision(&compare.key) == *revision,
-        Is::Value(value) => {
+        CompareCondition::ModRevision(revision) => mod_revision(&compare.key) == *revision,
+        CompareCondition::Value(value) => {
             let kv = model.get(compare.key.as_bytes(), before);
             kv.is_some_and(|kv| kv.value == value.as_bytes())
         }
     };
-    if operation.compares.iter().all(holds) != answer.succeeded {
+    if operation.compares.iter().all(holds) != response.succeeded {
         return Err(format!(
             "it took the wrong transaction branch at revision {revision}"
         ));
     }
-    let chosen = if answer.succeeded {
+    let chosen = if response.succeeded {
         &operation.success
     } else {
         &operation.failure
     };
-    for (step, found) in chosen.iter().zip(&answer.results) {
+    for (step, found) in chosen.iter().zip(&response.results) {
         let fits = match (step, found) {
-            (Step::Put { key, value }, Found::Put) => {
+            (Step::Put { key, value }, StepResult::Put) => {
                 let kv = model.get(key.as_bytes(), revision);
                 kv.is_some_and(|kv| kv.mod_revision == revision && kv.value == value.as_bytes())
             }
-            (Step::Get(keys), Found::Got(found)) => {
+            (Step::Get(keys), StepResult::Got(found)) => {
                 let kv = model.get(keys.key.as_bytes(), revision);
                 let expected = kv.map(|kv| KeyValue {
                     key: keys.key.clone(),
@@ -240,7 +247,7 @@ fn explain_one(ledger: &Ledger, operation: &Operation) -> Result<(), String> {
                 });
                 found.iter().eq(expected.iter())
             }
-            (Step::Delete(keys), Found::Deleted(count)) => {
+            (Step::Delete(keys), StepResult::Deleted(count)) => {
                 let existed = mod_revision(&keys.key) > 0;
                 let is_gone = model.get(keys.key.as_bytes(), revision).is_none();
                 is_gone && *count == i64::from(existed)
@@ -257,16 +264,16 @@ fn explain_one(ledger: &Ledger, operation: &Operation) -> Result<(), String> {
     Ok(())
 }
 
-fn show_step(step: &Step, found: &Found) -> String {
+fn show_step(step: &Step, found: &StepResult) -> String {
     let step = match step {
         Step::Put { key, value } => format!("its put of key {key:?} = {value:?}"),
         Step::Get(keys) => format!("its get of key {:?}", keys.key),
         Step::Delete(keys) => format!("its delete of key {:?}", keys.key),
     };
     match found {
-        Found::Put => format!("{step} succeeded"),
-        Found::Deleted(count) => format!("{step} deleted {}", show::count(count, "key")),
-        Found::Got(kvs) => {
+        StepResult::Put => format!("{step} succeeded"),
+        StepResult::Deleted(count) => format!("{step} deleted {}", show::count(count, "key")),
+        StepResult::Got(kvs) => {
             let values = kvs
                 .iter()
                 .map(|kv| format!("{:?} (mod revision {})", kv.value, kv.mod_revision));
@@ -275,26 +282,26 @@ fn show_step(step: &Step, found: &Found) -> String {
     }
 }
 
-fn writes(found: &Found) -> bool {
+fn is_write(found: &StepResult) -> bool {
     match found {
-        Found::Put => true,
-        Found::Got(_) => false,
-        Found::Deleted(count) => *count > 0,
+        StepResult::Put => true,
+        StepResult::Got(_) => false,
+        StepResult::Deleted(count) => *count > 0,
     }
 }
 
 /// Falsifies one answer: an old value, none, one that was never written, or another revision.
 fn tamper(history: &mut History, ledger: &Ledger, stream: &mut Stream) -> bool {
-    let is_answered = |operation: &&mut Operation| operation.answer.is_some();
-    let mut answered: Vec<_> = history.0.iter_mut().filter(is_answered).collect();
-    if answered.is_empty() {
+    let has_response = |operation: &&mut Operation| operation.answer.is_some();
+    let mut completed: Vec<_> = history.0.iter_mut().filter(has_response).collect();
+    if completed.is_empty() {
         return false;
     }
-    let place = stream.below(answered.len() as u64) as usize;
-    let answer = answered[place].answer.as_mut().expect("filtered");
+    let index = stream.below(completed.len() as u64) as usize;
+    let response = completed[index].answer.as_mut().expect("filtered");
     let shift = if stream.chance(500_000) { 1 } else { -1 };
-    match &mut answer.results[..] {
-        [Found::Got(kvs)] => match (stream.below(4), kvs.first_mut()) {
+    match &mut response.results[..] {
+        [StepResult::Got(kvs)] => match (stream.below(4), kvs.first_mut()) {
             (0, Some(_)) => kvs.clear(),
             (1, Some(kv)) => kv.value.push('?'),
             (2, Some(kv)) => {
@@ -303,9 +310,9 @@ fn tamper(history: &mut History, ledger: &Ledger, stream: &mut Stream) -> bool {
                 kv.value = String::from_utf8_lossy(&earlier.value).into_owned();
                 kv.mod_revision = earlier.mod_revision;
             }
-            _ => answer.revision += shift,
+            _ => response.revision += shift,
         },
-        _ => answer.revision += shift,
+        _ => response.revision += shift,
     }
     true
 }
@@ -330,7 +337,7 @@ pub fn operation(
         .map(|compare| match compare.target_union {
             Some(TargetUnion::ModRevision(revision)) => Some(Compare {
                 key: text(&compare.key),
-                is: Is::ModRevision(revision),
+                is: CompareCondition::ModRevision(revision),
             }),
             _ => None,
         });
@@ -364,28 +371,30 @@ pub fn read(client: u64, began_ns: u64, range: &pb::RangeRequest) -> Operation {
 }
 
 /// Adds what a member answered.
-pub fn answered(operation: Operation, ended_ns: u64, response: &Response) -> Operation {
+pub fn with_response(operation: Operation, ended_ns: u64, response: &Response) -> Operation {
     let revision =
         |header: &Option<pb::ResponseHeader>| header.as_ref().map_or(0, |header| header.revision);
     match response {
-        Response::Put(put) => operation.answered(ended_ns, revision(&put.header), vec![Found::Put]),
+        Response::Put(put) => {
+            operation.with_response(ended_ns, revision(&put.header), vec![StepResult::Put])
+        }
         Response::DeleteRange(delete) => {
-            let found = vec![Found::Deleted(delete.deleted)];
-            operation.answered(ended_ns, revision(&delete.header), found)
+            let found = vec![StepResult::Deleted(delete.deleted)];
+            operation.with_response(ended_ns, revision(&delete.header), found)
         }
         Response::Txn(txn) => {
             let found = txn.responses.iter().filter_map(|part| {
                 Some(match part.response.as_ref()? {
-                    Part::ResponsePut(_) => Found::Put,
-                    Part::ResponseRange(range) => got(range),
-                    Part::ResponseDeleteRange(delete) => Found::Deleted(delete.deleted),
+                    Part::ResponsePut(_) => StepResult::Put,
+                    Part::ResponseRange(range) => range_result(range),
+                    Part::ResponseDeleteRange(delete) => StepResult::Deleted(delete.deleted),
                     Part::ResponseTxn(_) => return None,
                 })
             });
             let found = found.collect();
-            let mut operation = operation.answered(ended_ns, revision(&txn.header), found);
-            let answer = operation.answer.as_mut().expect("just given");
-            answer.succeeded = txn.succeeded;
+            let mut operation = operation.with_response(ended_ns, revision(&txn.header), found);
+            let completion = operation.answer.as_mut().expect("just given");
+            completion.succeeded = txn.succeeded;
             operation
         }
         _ => operation,
@@ -393,18 +402,22 @@ pub fn answered(operation: Operation, ended_ns: u64, response: &Response) -> Ope
 }
 
 /// Adds what a read saw.
-pub fn answered_read(operation: Operation, ended_ns: u64, range: &pb::RangeResponse) -> Operation {
+pub fn with_read_response(
+    operation: Operation,
+    ended_ns: u64,
+    range: &pb::RangeResponse,
+) -> Operation {
     let revision = range.header.as_ref().map_or(0, |header| header.revision);
-    operation.answered(ended_ns, revision, vec![got(range)])
+    operation.with_response(ended_ns, revision, vec![range_result(range)])
 }
 
-fn got(range: &pb::RangeResponse) -> Found {
+fn range_result(range: &pb::RangeResponse) -> StepResult {
     let kvs = range.kvs.iter().map(|kv| KeyValue {
         key: text(&kv.key),
         value: text(&kv.value),
         mod_revision: kv.mod_revision,
     });
-    Found::Got(kvs.collect())
+    StepResult::Got(kvs.collect())
 }
 
 fn put_step(put: &pb::PutRequest) -> Step {
@@ -429,28 +442,28 @@ fn text(bytes: &[u8]) -> String {
 #[derive(Debug, Default)]
 pub struct Recorder {
     history: History,
-    open: BTreeMap<u64, Operation>,
+    pending: BTreeMap<u64, Operation>,
 }
 
 impl Recorder {
     /// A client asks.
-    pub fn begins(&mut self, operation: Operation) {
+    pub fn on_invoke(&mut self, operation: Operation) {
         let client = operation.client;
-        let before = self.open.insert(client, operation);
+        let before = self.pending.insert(client, operation);
         assert!(before.is_none(), "one operation at a time");
     }
 
     /// It hears, or gives up.
-    pub fn ends(&mut self, client: u64, end: impl FnOnce(Operation) -> Operation) {
-        if let Some(operation) = self.open.remove(&client) {
+    pub fn on_return(&mut self, client: u64, end: impl FnOnce(Operation) -> Operation) {
+        if let Some(operation) = self.pending.remove(&client) {
             self.history.0.push(end(operation));
         }
     }
 
     /// Everything; what is still open is unknown.
     pub fn take(&mut self) -> History {
-        let open = std::mem::take(&mut self.open);
-        self.history.0.extend(open.into_values());
+        let pending = std::mem::take(&mut self.pending);
+        self.history.0.extend(pending.into_values());
         std::mem::take(&mut self.history)
     }
 }
@@ -484,7 +497,11 @@ mod tests {
     }
 
     fn put(began_ns: u64, value: &str, revision: i64) -> Operation {
-        Operation::put(0, began_ns, "k", value).answered(began_ns + 5, revision, vec![Found::Put])
+        Operation::put(0, began_ns, "k", value).with_response(
+            began_ns + 5,
+            revision,
+            vec![StepResult::Put],
+        )
     }
 
     fn get(began_ns: u64, value: &str, mod_revision: i64, revision: i64) -> Operation {
@@ -493,23 +510,23 @@ mod tests {
             value: value.to_owned(),
             mod_revision,
         };
-        Operation::get(1, began_ns, "k").answered(
+        Operation::get(1, began_ns, "k").with_response(
             began_ns + 5,
             revision,
-            vec![Found::Got(vec![kv])],
+            vec![StepResult::Got(vec![kv])],
         )
     }
 
     #[test]
-    fn what_the_log_explains_is_accepted_by_both() {
+    fn both_checkers_accept_history_that_matches_the_log() {
         let history = History(vec![put(0, "a", 2), put(10, "b", 3), get(20, "b", 3, 3)]);
         let mut facts = Facts::new();
-        let (inside, outside) = agree(&mut facts, &ledger(), &history).unwrap();
-        assert!(inside.is_ok() && outside);
+        let (white_box, black_box) = cross_check(&mut facts, &ledger(), &history).unwrap();
+        assert!(white_box.is_ok() && black_box);
     }
 
     #[test]
-    fn what_contradicts_the_log_is_rejected_by_both() {
+    fn both_checkers_reject_history_that_contradicts_the_log() {
         for wrong in [
             get(20, "a", 2, 2),
             get(20, "a", 2, 3),
@@ -517,13 +534,14 @@ mod tests {
             put(20, "b", 3),
         ] {
             let history = History(vec![put(0, "a", 2), put(10, "b", 3), wrong]);
-            let (inside, outside) = agree(&mut Facts::new(), &ledger(), &history).unwrap();
-            assert!(inside.is_err() && !outside, "{history:?}");
+            let (white_box, black_box) =
+                cross_check(&mut Facts::new(), &ledger(), &history).unwrap();
+            assert!(white_box.is_err() && !black_box, "{history:?}");
         }
     }
 
     #[test]
-    fn a_write_without_an_answer_comes_after_what_had_ended_before_it() {
+    fn indeterminate_write_is_ordered_after_completed_operations() {
         let mut earlier = get(20, "a", 2, 2);
         let history = |earlier: &Operation| {
             let late = Operation::put(0, 30, "k", "b");
@@ -534,46 +552,49 @@ mod tests {
                 get(40, "b", 3, 3),
             ])
         };
-        let fits = agree(&mut Facts::new(), &ledger(), &history(&earlier)).unwrap();
+        let fits = cross_check(&mut Facts::new(), &ledger(), &history(&earlier)).unwrap();
         assert!(fits.0.is_ok() && fits.1);
         // Another key was read at the revision of the write that had not begun.
-        earlier = Operation::get(1, 20, "other").answered(25, 3, vec![Found::Got(Vec::new())]);
-        let (inside, outside) = agree(&mut Facts::new(), &ledger(), &history(&earlier)).unwrap();
-        assert!(inside.is_err() && !outside);
+        earlier =
+            Operation::get(1, 20, "other").with_response(25, 3, vec![StepResult::Got(Vec::new())]);
+        let (white_box, black_box) =
+            cross_check(&mut Facts::new(), &ledger(), &history(&earlier)).unwrap();
+        assert!(white_box.is_err() && !black_box);
     }
 
     #[test]
-    fn a_judge_that_rejects_what_the_log_explains_is_seen() {
-        let rejected = Fault::Violation {
+    fn detects_false_rejection_by_black_box_checker() {
+        let rejected = HistoryError::Violation {
             operation: 0,
             other: None,
             reason: String::new(),
         };
         let mut facts = Facts::new();
-        let mut verdict = |inside, outside| compare(&mut facts, 1, &inside, &outside);
+        let mut verdict =
+            |white_box, black_box| compare_verdicts(&mut facts, 1, &white_box, &black_box);
         let wrong = verdict(Ok(()), Err(rejected.clone()));
         assert_eq!(wrong.unwrap_err().property, "linearizable.history");
-        let gave_up = verdict(Ok(()), Err(Fault::GaveUp { operation: 0 }));
+        let gave_up = verdict(Ok(()), Err(HistoryError::GaveUp { operation: 0 }));
         assert_eq!(gave_up.unwrap_err().property, "linearizable.history");
         let one_sided = "the log is another one".to_owned();
-        verdict(Err(one_sided.clone()), Ok(Compared::default())).unwrap();
+        verdict(Err(one_sided.clone()), Ok(CheckStats::default())).unwrap();
         verdict(Err(one_sided), Err(rejected)).unwrap();
     }
 
     #[test]
-    fn a_write_that_no_client_made_is_seen_by_both() {
+    fn both_checkers_reject_write_that_no_client_made() {
         let history = History(vec![put(0, "a", 2), get(20, "b", 3, 3)]);
-        let (inside, outside) = agree(&mut Facts::new(), &ledger(), &history).unwrap();
-        assert!(inside.is_err() && !outside);
+        let (white_box, black_box) = cross_check(&mut Facts::new(), &ledger(), &history).unwrap();
+        assert!(white_box.is_err() && !black_box);
     }
 
     #[test]
-    fn falsified_answers_are_mostly_seen() {
+    fn most_tampered_responses_are_rejected() {
         let history = History(vec![put(0, "a", 2), put(10, "b", 3), get(20, "b", 3, 3)]);
         let seen = (0..100).filter(|seed| {
             let stream = &mut Stream::new(*seed, Purpose::Audit, 1);
             let tampered = check(&mut Facts::new(), &ledger(), &history, stream);
-            tampered.unwrap() == Tampered::Seen
+            tampered.unwrap() == TamperVerdict::Seen
         });
         assert!(seen.count() > 60);
     }

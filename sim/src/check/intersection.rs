@@ -37,10 +37,10 @@ pub fn check_proposed(
     applied: u64,
     entry: &Entry,
 ) -> Result<(), Violation> {
-    if !is_change(entry) {
+    if !is_conf_change(entry) {
         return Ok(());
     }
-    let pending = (applied + 1..entry.index).find(|&it| log.entry(it).is_some_and(is_change));
+    let pending = (applied + 1..entry.index).find(|&it| log.entry(it).is_some_and(is_conf_change));
     let is_single = entry.kind() == Ok(EntryType::EntryConfChange);
     facts.expect(
         "members.intersection",
@@ -63,7 +63,7 @@ pub fn check_proposed(
     )
 }
 
-fn is_change(entry: &Entry) -> bool {
+fn is_conf_change(entry: &Entry) -> bool {
     entry.kind() != Ok(EntryType::EntryNormal)
 }
 
@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn quorums_that_need_not_meet_are_seen() {
+    fn detects_non_overlapping_quorums() {
         let members = |ids: &[u64]| {
             let voters = ids.iter().copied().map(MemberId);
             Members::new(voters.collect(), Default::default())
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_on_top_of_one_that_is_not_applied_is_seen() {
+    fn detects_change_proposed_while_another_is_pending() {
         let change = |index| Entry {
             index,
             term: 1,

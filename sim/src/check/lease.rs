@@ -17,41 +17,41 @@ use super::{Facts, Violation, show};
 
 const SECOND: u64 = 1_000_000_000;
 /// Clocks run at this rate when they are right, and this slow at the slowest.
-const RATE: u64 = 1_000_000;
+const RATE_NOMINAL: u64 = 1_000_000;
 const RATE_MIN: u64 = 900_000;
 /// What the end of a lease may take after its time, in a cluster that works: proposing, and proposing again what was
 /// lost.
-const ENDING_NS_MAX: u64 = 8 * SECOND;
+const EXPIRY_DELAY_NS_MAX: u64 = 8 * SECOND;
 /// From one note of what is left to the next.
-const NOTED_EVERY_NS: u64 = 300 * SECOND;
+const CHECKPOINT_INTERVAL_NS: u64 = 300 * SECOND;
 
 /// What is known of all leases.
 #[derive(Debug)]
 pub struct Leases {
-    leases: BTreeMap<i64, Known>,
+    leases: BTreeMap<i64, TrackedLease>,
     /// Leases that a client wanted to end, whatever came of it.
-    given_back: BTreeSet<i64>,
+    revoke_requested: BTreeSet<i64>,
     /// The lease that ended at each index of the log.
     ended_at: BTreeMap<u64, i64>,
     /// The rate of the fastest clock so far.
     rate_max: u64,
     /// How far the ledger was read.
-    seen: u64,
+    processed_index: u64,
     /// When members began to lead.
-    led_ns: Vec<u64>,
+    elected_ns: Vec<u64>,
     /// Whether leaders note what is left.
-    is_noted: bool,
+    has_checkpoints: bool,
     /// The election timeout, if they do and nothing but hand-overs keeps them from it.
-    noted: Option<u64>,
+    with_checkpoints: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Known {
+struct TrackedLease {
     ttl: i64,
     /// When the request came that was acknowledged last; 0 if none was.
-    promised_from_ns: u64,
+    acknowledged_from_ns: u64,
     /// The last time that anybody did something that may make it longer.
-    touched_ns: u64,
+    extended_ns: u64,
     ended_ns: Option<u64>,
 }
 
@@ -70,30 +70,30 @@ impl Default for Leases {
     fn default() -> Self {
         Self {
             leases: BTreeMap::new(),
-            given_back: BTreeSet::new(),
+            revoke_requested: BTreeSet::new(),
             ended_at: BTreeMap::new(),
-            rate_max: RATE,
-            seen: 0,
-            led_ns: Vec::new(),
-            is_noted: false,
-            noted: None,
+            rate_max: RATE_NOMINAL,
+            processed_index: 0,
+            elected_ns: Vec::new(),
+            has_checkpoints: false,
+            with_checkpoints: None,
         }
     }
 }
 
 impl Leases {
     /// Those of a cluster whose leaders note what is left; with its election timeout, if nothing goes wrong there.
-    pub fn noted(noted: Option<u64>) -> Self {
+    pub fn with_checkpoints(election_ns: Option<u64>) -> Self {
         Self {
-            is_noted: true,
-            noted,
+            has_checkpoints: true,
+            with_checkpoints: election_ns,
             ..Self::default()
         }
     }
 
     /// A member begins to lead.
     pub fn on_leader(&mut self, now_ns: u64) {
-        self.led_ns.push(now_ns);
+        self.elected_ns.push(now_ns);
     }
 
     /// Some member's monotonic clock runs at this rate, in a million.
@@ -102,20 +102,20 @@ impl Leases {
     }
 
     /// A client asks for the end of a lease.
-    pub fn on_given_back(&mut self, lease: i64) {
-        self.given_back.insert(lease);
+    pub fn on_revoke_requested(&mut self, lease: i64) {
+        self.revoke_requested.insert(lease);
     }
 
     /// A renewal has come somewhere.
-    pub fn on_touched(&mut self, now_ns: u64, lease: i64) {
-        if let Some(known) = self.leases.get_mut(&lease) {
-            known.touched_ns = now_ns;
+    pub fn on_renewal_requested(&mut self, now_ns: u64, lease: i64) {
+        if let Some(tracked) = self.leases.get_mut(&lease) {
+            tracked.extended_ns = now_ns;
         }
     }
 
     /// How far the log was read.
-    pub fn seen(&self) -> u64 {
-        self.seen
+    pub fn processed_index(&self) -> u64 {
+        self.processed_index
     }
 
     /// Reads what the log has committed since the last time.
@@ -125,31 +125,31 @@ impl Leases {
         now_ns: u64,
         ledger: &Ledger,
     ) -> Result<(), Violation> {
-        while let Some(committed) = ledger.get(self.seen + 1) {
-            self.seen += 1;
+        while let Some(committed) = ledger.get(self.processed_index + 1) {
+            self.processed_index += 1;
             match &committed.applied {
                 Some((_, Ok(Response::LeaseGrant(granted)))) => {
-                    let known = Known {
+                    let tracked = TrackedLease {
                         ttl: granted.ttl,
-                        touched_ns: now_ns,
-                        ..Known::default()
+                        extended_ns: now_ns,
+                        ..TrackedLease::default()
                     };
-                    self.leases.insert(granted.id, known);
+                    self.leases.insert(granted.id, tracked);
                 }
                 Some((_, Ok(Response::LeaseRevoke(_)))) => {
                     let lease = committed.revoked().expect("the entry of its result");
-                    self.ended_at.insert(self.seen, lease);
+                    self.ended_at.insert(self.processed_index, lease);
                     self.on_end(facts, now_ns, lease)?;
                 }
                 Some((_, Ok(Response::Done))) => {
                     let request = decode::<pb::InternalRaftRequest>(committed.entry.payload());
                     let request = request.expect("entries are requests");
-                    let is_wanted = self.is_noted || request.lease_checkpoint.is_none();
-                    facts.expect("lease.noted", is_wanted, || {
+                    let is_allowed = self.has_checkpoints || request.lease_checkpoint.is_none();
+                    facts.expect("lease.noted", is_allowed, || {
                         format!(
                             "a lease checkpoint was committed at index {}, but lease \
                              checkpointing is disabled",
-                            self.seen
+                            self.processed_index
                         )
                     })?;
                 }
@@ -160,71 +160,79 @@ impl Leases {
     }
 
     fn on_end(&mut self, facts: &mut Facts, now_ns: u64, lease: i64) -> Result<(), Violation> {
-        let known = self.leases.get_mut(&lease);
-        let known = known.expect("a lease that ends was granted");
-        known.ended_ns = Some(now_ns);
-        if self.given_back.contains(&lease) {
+        let tracked = self.leases.get_mut(&lease);
+        let tracked = tracked.expect("a lease that ends was granted");
+        tracked.ended_ns = Some(now_ns);
+        if self.revoke_requested.contains(&lease) {
             return Ok(());
         }
-        let known = *known;
-        self.check_late(facts, lease, &known, now_ns)?;
-        self.check_end(facts, lease, &known, now_ns)
+        let tracked = *tracked;
+        self.check_not_late(facts, lease, &tracked, now_ns)?;
+        self.check_not_early(facts, lease, &tracked, now_ns)
     }
 
     /// A new leader goes on from the last note of what is left, not from the whole TTL.
-    fn check_late(
+    fn check_not_late(
         &self,
         facts: &mut Facts,
         lease: i64,
-        known: &Known,
+        tracked: &TrackedLease,
         ended_ns: u64,
     ) -> Result<(), Violation> {
-        let Some(election_ns) = self.noted else {
+        let Some(election_ns) = self.with_checkpoints else {
             return Ok(());
         };
-        let first = self.led_ns.partition_point(|at| *at < known.touched_ns);
-        let since = &self.led_ns[first..];
+        let first = self
+            .elected_ns
+            .partition_point(|at| *at < tracked.extended_ns);
+        let since = &self.elected_ns[first..];
         // Who leads for long loses only what came after its last note; the first one may have made none yet.
-        let unnoted = since.windows(2).map(|terms| {
-            let led_ns = (terms[1] - terms[0]).saturating_sub(ENDING_NS_MAX);
-            led_ns % NOTED_EVERY_NS
+        let uncheckpointed = since.windows(2).map(|terms| {
+            let tenure_ns = (terms[1] - terms[0]).saturating_sub(EXPIRY_DELAY_NS_MAX);
+            tenure_ns % CHECKPOINT_INTERVAL_NS
         });
-        let first_ns = if since.is_empty() { 0 } else { NOTED_EVERY_NS };
-        let changes_ns = since.len() as u64 * 2 * (election_ns + ENDING_NS_MAX);
-        let lasts_ns = nanoseconds(known.ttl, RATE_MIN) + ENDING_NS_MAX;
-        let until_ns = known.touched_ns + lasts_ns + first_ns + unnoted.sum::<u64>() + changes_ns;
-        facts.expect("lease.ends", ended_ns <= until_ns, || {
+        let first_ns = if since.is_empty() {
+            0
+        } else {
+            CHECKPOINT_INTERVAL_NS
+        };
+        let changes_ns = since.len() as u64 * 2 * (election_ns + EXPIRY_DELAY_NS_MAX);
+        let ttl_ns = true_duration_ns(tracked.ttl, RATE_MIN) + EXPIRY_DELAY_NS_MAX;
+        let deadline_ns =
+            tracked.extended_ns + ttl_ns + first_ns + uncheckpointed.sum::<u64>() + changes_ns;
+        facts.expect("lease.ends", ended_ns <= deadline_ns, || {
             format!(
                 "lease {lease} (TTL {} s) expired late, at {}, but with lease checkpoints it had \
                  to expire by {}",
-                known.ttl,
+                tracked.ttl,
                 show::time(ended_ns),
-                show::time(until_ns)
+                show::time(deadline_ns)
             )
         })
     }
 
-    fn check_end(
+    fn check_not_early(
         &self,
         facts: &mut Facts,
         lease: i64,
-        known: &Known,
+        tracked: &TrackedLease,
         ended_ns: u64,
     ) -> Result<(), Violation> {
         // The clock may have become fast after the promise.
-        let until_ns = known.promised_from_ns + nanoseconds(known.ttl, self.rate_max);
-        let is_promised = known.promised_from_ns > 0;
+        let deadline_ns =
+            tracked.acknowledged_from_ns + true_duration_ns(tracked.ttl, self.rate_max);
+        let is_promised = tracked.acknowledged_from_ns > 0;
         facts.expect(
             "lease.never-early",
-            !is_promised || ended_ns >= until_ns,
+            !is_promised || ended_ns >= deadline_ns,
             || {
                 format!(
                     "lease {lease} expired at {}, but its TTL of {} s from the grant or renewal \
                      at {} lasts until {} even on the fastest clock",
                     show::time(ended_ns),
-                    known.ttl,
-                    show::time(known.promised_from_ns),
-                    show::time(until_ns)
+                    tracked.ttl,
+                    show::time(tracked.acknowledged_from_ns),
+                    show::time(deadline_ns)
                 )
             },
         )
@@ -240,9 +248,9 @@ impl Leases {
         let ended_ns = self
             .leases
             .get(&promise.lease)
-            .and_then(|known| known.ended_ns);
-        let lives = ended_ns.is_none_or(|ended_ns| promise.came_ns <= ended_ns);
-        facts.expect("lease.renewal", lives, || {
+            .and_then(|tracked| tracked.ended_ns);
+        let is_alive = ended_ns.is_none_or(|ended_ns| promise.came_ns <= ended_ns);
+        facts.expect("lease.renewal", is_alive, || {
             format!(
                 "a renewal of lease {} arrived at {} and succeeded, but the lease had expired or \
                  been revoked at {}",
@@ -258,36 +266,36 @@ impl Leases {
         let Promise {
             lease,
             ttl,
-            came_ns,
+            came_ns: arrived_ns,
         } = promise;
-        let known = self.leases.get_mut(&lease);
-        facts.expect("lease.renewal", known.is_some(), || {
+        let tracked = self.leases.get_mut(&lease);
+        facts.expect("lease.renewal", tracked.is_some(), || {
             format!(
                 "a client was told that lease {lease} has a TTL of {ttl} s, but that lease was \
                  never granted"
             )
         })?;
-        let known = known.expect("just looked at");
-        facts.expect("lease.renewal", known.ttl == ttl, || {
+        let tracked = tracked.expect("just looked at");
+        facts.expect("lease.renewal", tracked.ttl == ttl, || {
             format!(
                 "a response reported a TTL of {ttl} s for lease {lease}, but the lease was \
                  granted with {} s",
-                known.ttl
+                tracked.ttl
             )
         })?;
-        known.promised_from_ns = known.promised_from_ns.max(came_ns);
-        let known = *known;
+        tracked.acknowledged_from_ns = tracked.acknowledged_from_ns.max(arrived_ns);
+        let tracked = *tracked;
         // It may have ended while the answer was on its way.
-        if let Some(ended_ns) = known.ended_ns
-            && !self.given_back.contains(&lease)
+        if let Some(ended_ns) = tracked.ended_ns
+            && !self.revoke_requested.contains(&lease)
         {
-            self.check_end(facts, lease, &known, ended_ns)?;
+            self.check_not_early(facts, lease, &tracked, ended_ns)?;
         }
         Ok(())
     }
 
     /// In a cluster that has worked since `since_ns` under one leader: each lease ends in time. `true` if all have ended.
-    pub fn check_ends(
+    pub fn check_all_expire(
         &self,
         facts: &mut Facts,
         now_ns: u64,
@@ -295,19 +303,19 @@ impl Leases {
         election_ns: u64,
     ) -> Result<bool, Violation> {
         let mut all_ended = true;
-        for (lease, known) in &self.leases {
-            let lasts_ns = nanoseconds(known.ttl, RATE_MIN);
-            let until_ns =
-                since_ns.max(known.touched_ns) + lasts_ns + 2 * election_ns + ENDING_NS_MAX;
-            let has_ended = known.ended_ns.is_some();
-            facts.expect("lease.ends", has_ended || now_ns <= until_ns, || {
+        for (lease, tracked) in &self.leases {
+            let ttl_ns = true_duration_ns(tracked.ttl, RATE_MIN);
+            let deadline_ns =
+                since_ns.max(tracked.extended_ns) + ttl_ns + 2 * election_ns + EXPIRY_DELAY_NS_MAX;
+            let has_ended = tracked.ended_ns.is_some();
+            facts.expect("lease.ends", has_ended || now_ns <= deadline_ns, || {
                 format!(
                     "lease {lease} (TTL {} s) still exists at {}, but it was last granted or \
                      renewed at {} and had to expire by {}",
-                    known.ttl,
+                    tracked.ttl,
                     show::time(now_ns),
-                    show::time(known.touched_ns),
-                    show::time(until_ns)
+                    show::time(tracked.extended_ns),
+                    show::time(deadline_ns)
                 )
             })?;
             all_ended &= has_ended;
@@ -317,19 +325,19 @@ impl Leases {
 
     /// The TTL that a lease was granted, if it ever was.
     pub fn granted(&self, lease: i64) -> Option<i64> {
-        self.leases.get(&lease).map(|known| known.ttl)
+        self.leases.get(&lease).map(|tracked| tracked.ttl)
     }
 
     /// Whether a lease has ended; `None` if it was never granted.
     pub fn has_ended(&self, lease: i64) -> Option<bool> {
-        let known = self.leases.get(&lease)?;
-        Some(known.ended_ns.is_some())
+        let tracked = self.leases.get(&lease)?;
+        Some(tracked.ended_ns.is_some())
     }
 
     /// How long the longest lease that is left may last, by the slowest clock.
     pub fn longest_ns(&self) -> u64 {
-        let left = self.leases.values().filter(|it| it.ended_ns.is_none());
-        let longest = left.map(|known| nanoseconds(known.ttl, RATE_MIN));
+        let live = self.leases.values().filter(|it| it.ended_ns.is_none());
+        let longest = live.map(|tracked| true_duration_ns(tracked.ttl, RATE_MIN));
         longest.max().unwrap_or(0)
     }
 
@@ -353,14 +361,15 @@ impl Leases {
                 };
                 view.range(&request).ok()
             };
-            let (Some(was), Some(is)) = (at(earlier), at(after)) else {
+            let (Some(kvs_before), Some(kvs_after)) = (at(earlier), at(after)) else {
                 continue; // A compaction has taken it away.
             };
-            let wanted = was.kvs.iter().filter(|kv| kv.lease != *lease);
-            facts.expect("lease.keys", wanted.clone().eq(&is.kvs), || {
-                let wanted: Vec<_> = wanted.cloned().collect();
-                let difference = show::keys_difference(&is.kvs, &wanted);
-                let difference = difference.unwrap_or_else(|| show::difference(&is.kvs, &wanted));
+            let expected = kvs_before.kvs.iter().filter(|kv| kv.lease != *lease);
+            facts.expect("lease.keys", expected.clone().eq(&kvs_after.kvs), || {
+                let expected: Vec<_> = expected.cloned().collect();
+                let difference = show::keys_difference(&kvs_after.kvs, &expected);
+                let difference =
+                    difference.unwrap_or_else(|| show::difference(&kvs_after.kvs, &expected));
                 format!(
                     "{} has the wrong keys after revoking lease {lease} at revision {after}: \
                      {difference}",
@@ -373,8 +382,8 @@ impl Leases {
 }
 
 /// How long a clock of this rate needs for some seconds.
-fn nanoseconds(seconds: i64, rate: u64) -> u64 {
-    let exact = u128::from(seconds.unsigned_abs()) * u128::from(SECOND) * u128::from(RATE);
+fn true_duration_ns(seconds: i64, rate: u64) -> u64 {
+    let exact = u128::from(seconds.unsigned_abs()) * u128::from(SECOND) * u128::from(RATE_NOMINAL);
     u64::try_from(exact / u128::from(rate)).unwrap_or(u64::MAX / 4)
 }
 
@@ -425,11 +434,11 @@ mod tests {
         });
     }
 
-    fn promise(came_ns: u64) -> Promise {
+    fn promise(arrived_ns: u64) -> Promise {
         Promise {
             lease: 7,
             ttl: 2,
-            came_ns,
+            came_ns: arrived_ns,
         }
     }
 
@@ -440,33 +449,35 @@ mod tests {
         grant(&mut ledger, 7);
         leases.follow(&mut facts, SECOND, &ledger).unwrap();
         leases.on_granted(&mut facts, promise(SECOND)).unwrap();
-        leases.on_touched(2 * SECOND, 7);
+        leases.on_renewal_requested(2 * SECOND, 7);
         leases.on_renewed(&mut facts, promise(2 * SECOND)).unwrap();
         (leases, ledger, facts)
     }
 
     #[test]
-    fn an_end_before_the_renewed_ttl_is_seen() {
+    fn detects_expiry_before_renewed_ttl() {
         for (at_ns, rate, holds) in [
-            (3 * SECOND, RATE, false),
-            (4 * SECOND, RATE, true),
+            (3 * SECOND, RATE_NOMINAL, false),
+            (4 * SECOND, RATE_NOMINAL, true),
             (4 * SECOND - SECOND / 10, 1_100_000, true),
             (3 * SECOND + SECOND / 2, 1_100_000, false),
         ] {
             let (mut leases, mut ledger, mut facts) = renewed();
             leases.on_rate(rate);
             revoke(&mut ledger, 7);
-            let followed = leases.follow(&mut facts, at_ns, &ledger);
-            assert_eq!(followed.is_ok(), holds, "{at_ns} {rate}");
+            let result = leases.follow(&mut facts, at_ns, &ledger);
+            assert_eq!(result.is_ok(), holds, "{at_ns} {rate}");
         }
     }
 
     #[test]
-    fn a_lease_that_each_new_leader_begins_anew_is_seen() {
+    fn detects_ttl_reset_by_each_leader_despite_checkpoints() {
         const MINUTE: u64 = 60 * SECOND;
         let ended = |at_ns| {
-            let (mut ledger, mut leases) =
-                (Ledger::new(Model::new(1)), Leases::noted(Some(SECOND)));
+            let (mut ledger, mut leases) = (
+                Ledger::new(Model::new(1)),
+                Leases::with_checkpoints(Some(SECOND)),
+            );
             push(&mut ledger, |request| {
                 request.lease_grant = Some(pb::LeaseGrantRequest { id: 7, ttl: 1800 });
             });
@@ -482,15 +493,15 @@ mod tests {
     }
 
     #[test]
-    fn what_a_client_gives_back_may_end_at_once() {
+    fn client_may_revoke_before_ttl() {
         let (mut leases, mut ledger, mut facts) = renewed();
-        leases.on_given_back(7);
+        leases.on_revoke_requested(7);
         revoke(&mut ledger, 7);
         leases.follow(&mut facts, 2 * SECOND, &ledger).unwrap();
     }
 
     #[test]
-    fn a_renewal_that_is_acknowledged_after_the_end_is_seen() {
+    fn detects_renewal_acknowledged_after_expiry() {
         let (mut leases, mut ledger, mut facts) = renewed();
         revoke(&mut ledger, 7);
         leases.follow(&mut facts, 5 * SECOND, &ledger).unwrap();
@@ -507,15 +518,15 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_that_never_ends_is_seen() {
+    fn detects_lease_that_never_expires() {
         let (leases, _, mut facts) = renewed();
-        let mut check = |now_ns| leases.check_ends(&mut facts, now_ns, 0, SECOND);
+        let mut check = |now_ns| leases.check_all_expire(&mut facts, now_ns, 0, SECOND);
         assert_eq!(check(5 * SECOND), Ok(false));
         assert_eq!(check(60 * SECOND).unwrap_err().property, "lease.ends");
     }
 
     #[test]
-    fn a_key_that_stays_and_a_key_that_goes_too_are_seen() {
+    fn detects_revocation_that_deletes_too_few_or_too_many_keys() {
         let (mut leases, mut ledger, mut facts) = renewed();
         for (key, lease) in [("a", 7), ("b", 7), ("c", 0)] {
             put(&mut ledger, key, lease);

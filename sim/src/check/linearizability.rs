@@ -7,11 +7,12 @@ use quorate_proto::etcdserverpb::request_op::Request;
 
 use super::ledger::Ledger;
 use super::{Facts, Violation, auth, show};
-use crate::record::words;
+pub use crate::compat::check_linearizability::*;
+use crate::record::summary;
 
 /// Whether an error is what an entry did, rather than the news that nothing is known of it.
-pub fn is_result(error: &RequestError) -> bool {
-    auth::is_decision(error)
+pub fn is_apply_error(error: &RequestError) -> bool {
+    auth::is_auth_error(error)
         || matches!(
             error,
             RequestError::Compacted
@@ -32,7 +33,7 @@ pub fn on_write(
     floor: u64,
     result: &Result<Response, RequestError>,
 ) -> Result<(), Violation> {
-    if result.as_ref().is_err_and(|error| !is_result(error)) {
+    if result.as_ref().is_err_and(|error| !is_apply_error(error)) {
         return Ok(());
     }
     let indexes = ledger.indexes_of(id);
@@ -99,17 +100,17 @@ pub fn on_read(
     read: &Read<'_>,
     floor_revision: i64,
 ) -> Result<(), Violation> {
-    let seen = Seen {
+    let observed = ObservedRead {
         reading: Reading::Range(read.request, read.result),
         revision: read.revision,
         compacted: read.compacted,
     };
-    on_seen(facts, property, ledger, &seen, floor_revision)
+    on_observed_read(facts, property, ledger, &observed, floor_revision)
 }
 
 /// What any read saw.
 #[derive(Debug)]
-pub struct Seen<'a> {
+pub struct ObservedRead<'a> {
     /// What was asked and answered.
     pub reading: Reading<'a>,
     /// The store's revision when it was answered.
@@ -119,11 +120,11 @@ pub struct Seen<'a> {
 }
 
 /// A read is answered that must see everything up to `floor_revision`.
-pub fn on_seen(
+pub fn on_observed_read(
     facts: &mut Facts,
     property: &'static str,
     ledger: &Ledger,
-    read: &Seen<'_>,
+    read: &ObservedRead<'_>,
     floor_revision: i64,
 ) -> Result<(), Violation> {
     facts.expect(property, read.revision >= floor_revision, || {
@@ -164,19 +165,20 @@ pub fn on_seen(
                 format!(
                     "a read-only transaction returned the wrong result at revision {revision} \
                      ({}): {difference}",
-                    words::txn(request).text
+                    summary::txn(request).text
                 )
             })
         }
     }
 }
 
-/// Whether a transaction that changes nothing may be answered by what its member has: it reads something, and every read
-/// in it says so. Its conditions say nothing of the kind.
-pub fn may_be_old(txn: &pb::TxnRequest) -> bool {
+/// Returns whether a read-only transaction may be served from possibly stale local state. This
+/// requires at least one operation, and all operations must be serializable ranges. Comparisons
+/// have no such flag.
+pub fn may_be_stale(txn: &pb::TxnRequest) -> bool {
     let operations = || txn.success.iter().chain(&txn.failure);
-    let is_old = |operation: &pb::RequestOp| matches!(&operation.request, Some(Request::RequestRange(range)) if range.serializable);
-    operations().next().is_some() && operations().all(is_old)
+    let is_serializable_range = |operation: &pb::RequestOp| matches!(&operation.request, Some(Request::RequestRange(range)) if range.serializable);
+    operations().next().is_some() && operations().all(is_serializable_range)
 }
 
 #[cfg(test)]
@@ -207,7 +209,7 @@ mod tests {
         ledger
     }
 
-    fn answer(revision: i64) -> Result<Response, RequestError> {
+    fn put_response(revision: i64) -> Result<Response, RequestError> {
         let header = pb::ResponseHeader {
             revision,
             ..pb::ResponseHeader::default()
@@ -219,14 +221,14 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_that_is_not_its_entrys_is_seen() {
+    fn detects_response_that_does_not_match_its_entry() {
         let (ledger, mut facts) = (ledger(), Facts::new());
-        on_write(&mut facts, &ledger, 9, 0, &answer(2)).unwrap();
+        on_write(&mut facts, &ledger, 9, 0, &put_response(2)).unwrap();
         on_write(&mut facts, &ledger, 5, 0, &Err(RequestError::Timeout)).unwrap();
         for (id, floor, result) in [
-            (9, 0, answer(3)),
-            (9, 1, answer(2)),
-            (5, 0, answer(2)),
+            (9, 0, put_response(3)),
+            (9, 1, put_response(2)),
+            (5, 0, put_response(2)),
             (9, 0, Err(RequestError::LeaseNotFound)),
         ] {
             let checked = on_write(&mut facts, &ledger, id, floor, &result);
@@ -235,18 +237,18 @@ mod tests {
     }
 
     #[test]
-    fn a_stale_an_early_and_a_wrong_read_are_seen() {
+    fn detects_stale_uncommitted_and_wrong_reads() {
         let (ledger, mut facts) = (ledger(), Facts::new());
         let request = everything();
         let old = ledger.model().range(&request, 1, -1);
         let new = ledger.model().range(&request, 2, -1);
         let mut check = |result, revision, floor| {
-            let read = Seen {
+            let read = ObservedRead {
                 reading: Reading::Range(&request, result),
                 revision,
                 compacted: -1,
             };
-            on_seen(&mut facts, "linearizable.read", &ledger, &read, floor).is_ok()
+            on_observed_read(&mut facts, "linearizable.read", &ledger, &read, floor).is_ok()
         };
         assert!(check(&new, 2, 2));
         assert!(check(&old, 1, 1));
@@ -256,9 +258,9 @@ mod tests {
     }
 
     #[test]
-    fn a_transaction_of_conditions_alone_is_judged_as_a_read() {
+    fn compare_only_transaction_is_a_linearizable_read() {
         let (ledger, mut facts) = (ledger(), Facts::new());
-        let is_there = pb::Compare {
+        let key_exists = pb::Compare {
             result: CompareResult::Greater as i32,
             target: CompareTarget::Version as i32,
             key: "k".into(),
@@ -266,20 +268,20 @@ mod tests {
             ..pb::Compare::default()
         };
         let request = pb::TxnRequest {
-            compare: vec![is_there],
+            compare: vec![key_exists],
             ..pb::TxnRequest::default()
         };
-        assert!(!may_be_old(&request));
+        assert!(!may_be_stale(&request));
         let old = ledger.model().read_txn(&request, 1, -1);
         let new = ledger.model().read_txn(&request, 2, -1);
         assert!(!old.as_ref().unwrap().succeeded && new.as_ref().unwrap().succeeded);
         let mut check = |result, revision, floor| {
-            let read = Seen {
+            let read = ObservedRead {
                 reading: Reading::Txn(&request, result),
                 revision,
                 compacted: -1,
             };
-            on_seen(&mut facts, "linearizable.read", &ledger, &read, floor).is_ok()
+            on_observed_read(&mut facts, "linearizable.read", &ledger, &read, floor).is_ok()
         };
         assert!(check(&new, 2, 2));
         assert!(!check(&old, 1, 2), "stale");

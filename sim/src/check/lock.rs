@@ -10,11 +10,12 @@ use bytes::Bytes;
 
 use super::ledger::Ledger;
 use super::{Facts, Violation, show};
+pub use crate::compat::check_lock::*;
 use crate::model::in_range;
 
 /// A client came in, or was found to be in.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Entered {
+pub struct LockAcquisition {
     /// What it is, for the counts.
     pub kind: &'static str,
     /// The lock or office: what its keys begin with. Its last byte is not the largest.
@@ -29,40 +30,40 @@ pub struct Entered {
 
 /// The one that came in last, by prefix.
 #[derive(Debug, Default)]
-pub struct Locks(BTreeMap<Bytes, (u64, Entered)>);
+pub struct Locks(BTreeMap<Bytes, (u64, LockAcquisition)>);
 
 impl Locks {
     /// A client comes in.
-    pub fn on_entered(
+    pub fn on_acquired(
         &mut self,
         facts: &mut Facts,
         ledger: &Ledger,
         client: u64,
-        entered: &Entered,
+        acquisition: &LockAcquisition,
     ) -> Result<(), Violation> {
         let model = ledger.model();
-        let own = model.get(&entered.key, entered.revision);
-        let exists = own.is_some_and(|own| own.create_revision == entered.created);
+        let own = model.get(&acquisition.key, acquisition.revision);
+        let exists = own.is_some_and(|own| own.create_revision == acquisition.created);
         facts.expect("lock.own-key", exists, || {
             let state = match own {
                 Some(own) => format!(
                     "had create revision {} instead of {}",
-                    own.create_revision, entered.created
+                    own.create_revision, acquisition.created
                 ),
                 None => "did not exist".to_owned(),
             };
             format!(
                 "{}, but that key {state} at that revision",
-                acquired(client, entered)
+                show_acquisition(client, acquisition)
             )
         })?;
-        let mut end = entered.prefix.to_vec();
+        let mut end = acquisition.prefix.to_vec();
         *end.last_mut().expect("a prefix is not empty") += 1;
         let first = model
-            .keys_at(entered.revision)
-            .filter(|kv| in_range(&entered.prefix, &end, &kv.key))
+            .keys_at(acquisition.revision)
+            .filter(|kv| in_range(&acquisition.prefix, &end, &kv.key))
             .min_by_key(|kv| (kv.create_revision, kv.key.clone()));
-        let is_first = first.is_some_and(|first| first.key == entered.key);
+        let is_first = first.is_some_and(|first| first.key == acquisition.key);
         facts.expect("lock.exclusive", is_first, || {
             let first = match first {
                 Some(kv) => format!(
@@ -72,38 +73,41 @@ impl Locks {
                 ),
                 None => "no key was queued for it".to_owned(),
             };
-            format!("{}, but {first}", acquired(client, entered))
+            format!("{}, but {first}", show_acquisition(client, acquisition))
         })?;
-        if let Some((before, earlier)) = self.0.get(&entered.prefix)
-            && (&earlier.key, earlier.created) != (&entered.key, entered.created)
+        if let Some((earlier_client, earlier)) = self.0.get(&acquisition.prefix)
+            && (&earlier.key, earlier.created) != (&acquisition.key, acquisition.created)
         {
             // Answers are not heard in the order of their revisions: the one that was in first must be gone.
-            let (first, second) = if earlier.revision <= entered.revision {
-                (earlier, entered)
+            let (first, second) = if earlier.revision <= acquisition.revision {
+                (earlier, acquisition)
             } else {
-                (entered, earlier)
+                (acquisition, earlier)
             };
-            let still = model.get(&first.key, second.revision);
-            let is_gone = still.is_none_or(|kv| kv.create_revision != first.created);
+            let earlier_kv = model.get(&first.key, second.revision);
+            let is_gone = earlier_kv.is_none_or(|kv| kv.create_revision != first.created);
             facts.expect("lock.exclusive", is_gone, || {
                 format!(
                     "two clients held the same lock: {}, {}, and the earlier key still existed",
-                    acquired(client, entered),
-                    acquired(*before, earlier)
+                    show_acquisition(client, acquisition),
+                    show_acquisition(*earlier_client, earlier)
                 )
             })?;
         }
         self.0
-            .insert(entered.prefix.clone(), (client, entered.clone()));
+            .insert(acquisition.prefix.clone(), (client, acquisition.clone()));
         Ok(())
     }
 }
 
-fn acquired(client: u64, entered: &Entered) -> String {
-    let (prefix, key) = (show::quoted(&entered.prefix), show::quoted(&entered.key));
+fn show_acquisition(client: u64, acquisition: &LockAcquisition) -> String {
+    let (prefix, key) = (
+        show::quoted(&acquisition.prefix),
+        show::quoted(&acquisition.key),
+    );
     format!(
         "client {client} acquired {prefix} with key {key} at revision {}",
-        entered.revision
+        acquisition.revision
     )
 }
 
@@ -141,8 +145,8 @@ mod tests {
         ledger
     }
 
-    fn entered(key: &'static str, created: i64, revision: i64) -> Entered {
-        Entered {
+    fn acquisition(key: &'static str, created: i64, revision: i64) -> LockAcquisition {
+        LockAcquisition {
             kind: "lock taken",
             prefix: "lock/".into(),
             key: key.into(),
@@ -151,33 +155,33 @@ mod tests {
         }
     }
 
-    fn check(steps: &[Entered]) -> Result<(), &'static str> {
+    fn check(steps: &[LockAcquisition]) -> Result<(), &'static str> {
         let (mut locks, mut facts, ledger) = (Locks::default(), Facts::new(), ledger());
         let mut steps = (0..).zip(steps);
         steps
-            .try_for_each(|(client, step)| locks.on_entered(&mut facts, &ledger, client, step))
+            .try_for_each(|(client, step)| locks.on_acquired(&mut facts, &ledger, client, step))
             .map_err(|violation| violation.property)
     }
 
     #[test]
-    fn one_after_the_other_is_accepted() {
+    fn accepts_sequential_holders() {
         assert_eq!(
-            check(&[entered("lock/a", 2, 3), entered("lock/b", 3, 4)]),
+            check(&[acquisition("lock/a", 2, 3), acquisition("lock/b", 3, 4)]),
             Ok(())
         );
     }
 
     #[test]
-    fn answers_may_be_heard_in_another_order() {
-        let late = [entered("lock/b", 3, 4), entered("lock/a", 2, 3)];
+    fn accepts_responses_out_of_revision_order() {
+        let late = [acquisition("lock/b", 3, 4), acquisition("lock/a", 2, 3)];
         assert_eq!(check(&late), Ok(()));
     }
 
     #[test]
-    fn two_inside_and_one_without_a_key_are_seen() {
-        let early = [entered("lock/a", 2, 2), entered("lock/b", 3, 3)];
+    fn detects_two_holders_and_holder_without_key() {
+        let early = [acquisition("lock/a", 2, 2), acquisition("lock/b", 3, 3)];
         assert_eq!(check(&early), Err("lock.exclusive"));
-        assert_eq!(check(&[entered("lock/a", 2, 4)]), Err("lock.own-key"));
-        assert_eq!(check(&[entered("lock/b", 2, 4)]), Err("lock.own-key"));
+        assert_eq!(check(&[acquisition("lock/a", 2, 4)]), Err("lock.own-key"));
+        assert_eq!(check(&[acquisition("lock/b", 2, 4)]), Err("lock.own-key"));
     }
 }

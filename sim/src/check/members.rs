@@ -8,6 +8,7 @@ use quorate_core::types::MemberId;
 use quorate_proto::raftpb::{ConfChange, ConfChangeType, Entry, EntryType};
 
 use super::{Facts, Violation, show};
+pub use crate::compat::check_members::*;
 
 /// The members after an entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -21,7 +22,7 @@ pub struct Members {
 
 /// The members after each entry that changed them.
 #[derive(Debug)]
-pub struct History(BTreeMap<u64, Members>);
+pub struct MembershipHistory(BTreeMap<u64, Members>);
 
 impl Members {
     /// These members.
@@ -35,7 +36,7 @@ impl Members {
 
     /// What an entry makes of them; `None` if it changes nothing: a present member is not added again, a removed one
     /// never comes back.
-    fn after(&self, change: &ConfChange) -> Option<Self> {
+    fn after_change(&self, change: &ConfChange) -> Option<Self> {
         let member = MemberId(change.node_id);
         let mut after = self.clone();
         let changes = match ConfChangeType::try_from(change.r#type).ok()? {
@@ -49,8 +50,8 @@ impl Members {
                 !is_known && after.learners.insert(member)
             }
             ConfChangeType::ConfChangeRemoveNode => {
-                let was_there = after.voters.remove(&member) | after.learners.remove(&member);
-                was_there && after.removed.insert(member)
+                let was_member = after.voters.remove(&member) | after.learners.remove(&member);
+                was_member && after.removed.insert(member)
             }
             ConfChangeType::ConfChangeUpdateNode => false,
         };
@@ -71,14 +72,14 @@ impl fmt::Display for Members {
     }
 }
 
-impl History {
+impl MembershipHistory {
     /// That of a cluster which these voters found.
     pub fn new(voters: &[MemberId]) -> Self {
-        let founders = Members {
+        let initial = Members {
             voters: voters.iter().copied().collect(),
             ..Members::default()
         };
-        Self(BTreeMap::from([(0, founders)]))
+        Self(BTreeMap::from([(0, initial)]))
     }
 
     /// The next entry is committed. Whether it changes voters or learners.
@@ -88,7 +89,7 @@ impl History {
         }
         let data = entry.data.clone().unwrap_or_default();
         let change = ConfChange::decode(data).expect("a conf change that was committed");
-        let after = self.last().after(&change);
+        let after = self.last().after_change(&change);
         let changes = after.is_some();
         self.0.extend(after.map(|after| (entry.index, after)));
         changes
@@ -120,13 +121,13 @@ impl History {
     /// Those that a member knows after an entry. The founding entries add one founder each, by id: one that joins later
     /// hears them from the leader, and may stop in the middle.
     pub fn known_at(&self, applied: u64) -> Members {
-        let founders = &self.at(0).voters;
-        let heard = usize::try_from(applied).unwrap_or(usize::MAX);
-        if !(1..founders.len()).contains(&heard) {
+        let initial = &self.at(0).voters;
+        let applied_count = usize::try_from(applied).unwrap_or(usize::MAX);
+        if !(1..initial.len()).contains(&applied_count) {
             return self.at(applied).clone();
         }
         Members {
-            voters: founders.iter().take(heard).copied().collect(),
+            voters: initial.iter().take(applied_count).copied().collect(),
             ..Members::default()
         }
     }
@@ -170,9 +171,9 @@ mod tests {
     }
 
     #[test]
-    fn members_follow_from_the_log_and_others_are_seen() {
+    fn membership_follows_the_log_and_mismatches_are_detected() {
         use ConfChangeType::{ConfChangeAddLearnerNode, ConfChangeAddNode, ConfChangeRemoveNode};
-        let mut history = History::new(&[1, 2, 3].map(MemberId));
+        let mut history = MembershipHistory::new(&[1, 2, 3].map(MemberId));
         for entry in [
             change(4, ConfChangeRemoveNode, 3),
             change(5, ConfChangeAddNode, 3),
@@ -199,12 +200,12 @@ mod tests {
         assert!(found.have_quorum(|member| member.0 <= 2));
         assert!(!found.have_quorum(|member| member.0 != 2));
 
-        let some = Members {
+        let partial = Members {
             voters: [1, 2].map(MemberId).into(),
             ..Members::default()
         };
-        history.check(&mut facts, MemberId(4), 2, &some).unwrap();
-        assert!(history.check(&mut facts, MemberId(4), 3, &some).is_err());
-        assert!(history.check(&mut facts, MemberId(4), 1, &some).is_err());
+        history.check(&mut facts, MemberId(4), 2, &partial).unwrap();
+        assert!(history.check(&mut facts, MemberId(4), 3, &partial).is_err());
+        assert!(history.check(&mut facts, MemberId(4), 1, &partial).is_err());
     }
 }

@@ -7,37 +7,38 @@ pub mod addresses;
 pub mod auth;
 pub mod commitment;
 pub mod configuration;
-pub mod confirmed;
 pub mod contract;
 pub mod convergence;
 pub mod corruption;
-#[cfg(feature = "museum")]
-pub mod deaf;
 pub mod durability;
 pub mod history;
 pub mod intersection;
+#[cfg(feature = "museum")]
+pub mod keep_going;
 pub mod lease;
+pub mod lease_queries;
 pub mod ledger;
 pub mod linearizability;
 pub mod lock;
 pub mod members;
-pub mod places;
 pub mod promotion;
 mod properties;
+mod property_index;
 pub mod purging;
 pub mod quota;
 pub mod raft;
-mod rows;
+pub mod read_index;
 pub mod shadow;
 pub(crate) mod show;
 pub mod snapshot;
+pub mod source_hints;
 pub mod state;
 pub mod strict;
-pub mod told;
 pub mod watch;
 
 use std::fmt;
 
+pub use crate::compat::check::*;
 pub use properties::{PROPERTIES, Property};
 
 /// A property that does not hold.
@@ -69,8 +70,8 @@ impl Violation {
     }
 
     /// Says first what it comes to. Failures are told apart by their first words.
-    pub(crate) fn means(self, meaning: &str) -> Self {
-        Self::new(self.property, format!("{meaning}: {}", self.detail))
+    pub(crate) fn with_summary(self, summary: &str) -> Self {
+        Self::new(self.property, format!("{summary}: {}", self.detail))
     }
 
     /// Appends, in parentheses, context that only the caller of a checker knows.
@@ -99,8 +100,8 @@ impl Facts {
         holds: bool,
         detail: impl FnOnce() -> String,
     ) -> Result<(), Violation> {
-        self.0[rows::row_of(property)] += 1;
-        if holds || goes_on(property) {
+        self.0[property_index::row_of(property)] += 1;
+        if holds || tolerate_violation(property) {
             Ok(())
         } else {
             Err(Violation::new(property, detail()))
@@ -122,11 +123,11 @@ impl Facts {
 }
 
 #[cfg(feature = "museum")]
-use deaf::goes_on;
+use keep_going::tolerate_violation;
 
 /// Whether a run goes on although a property does not hold.
 #[cfg(not(feature = "museum"))]
-const fn goes_on(_: &str) -> bool {
+const fn tolerate_violation(_: &str) -> bool {
     false
 }
 
@@ -135,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn facts_are_counted_whether_they_hold_or_not() {
+    fn passing_and_failing_checks_are_both_counted() {
         let mut facts = Facts::new();
         assert!(facts.expect("raft.monotone", true, String::new).is_ok());
         let violation = facts.expect("raft.monotone", false, || "7 < 8".to_owned());

@@ -13,13 +13,13 @@ pub fn check_accepted(
     facts: &mut Facts,
     leader: MemberId,
     learner: MemberId,
-    own: u64,
-    reached: u64,
+    leader_index: u64,
+    learner_index: u64,
 ) -> Result<(), Violation> {
-    let is_ready = reached * 100 >= own * READY_PERCENT;
+    let is_ready = learner_index * 100 >= leader_index * READY_PERCENT;
     facts.expect("members.promotion", is_ready, || {
         format!(
-            "{} promoted learner {}, which had synced only {reached} of the leader's {own} log \
+            "{} promoted learner {}, which had synced only {learner_index} of the leader's {leader_index} log \
              entries",
             show::member(leader),
             show::member(learner)
@@ -32,11 +32,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_learner_that_is_promoted_too_early_is_seen() {
+    fn detects_premature_promotion() {
         let mut facts = Facts::new();
-        let mut check = |own, reached| {
+        let mut check = |leader_index, learner_index| {
             let (leader, learner) = (MemberId(1), MemberId(2));
-            check_accepted(&mut facts, leader, learner, own, reached).is_ok()
+            check_accepted(&mut facts, leader, learner, leader_index, learner_index).is_ok()
         };
         assert!(check(100, 100) && check(100, 90) && check(0, 0));
         assert!(!check(100, 89) && !check(1, 0));

@@ -5,20 +5,21 @@ use quorate_core::boundary::Write;
 use quorate_core::types::MemberId;
 
 use super::{Facts, Violation, show};
-use crate::by_member::ByMember;
+pub use crate::compat::check_purging::*;
+use crate::member_map::MemberMap;
 
 /// The index of the image on each member's disk.
 #[derive(Debug, Default)]
-pub struct Images(ByMember<u64>);
+pub struct CheckpointIndexes(MemberMap<u64>);
 
-impl Images {
+impl CheckpointIndexes {
     /// The index of the image that a member relies on.
-    pub(crate) fn of(&self, member: MemberId) -> u64 {
+    pub(crate) fn index_of(&self, member: MemberId) -> u64 {
         self.0.get(&member).copied().unwrap_or(0)
     }
 
     /// An image is in its place: a new one, or the one that a member begins with.
-    pub fn on_image(&mut self, member: MemberId, index: u64) {
+    pub fn on_checkpoint(&mut self, member: MemberId, index: u64) {
         self.0.insert(member, index);
     }
 
@@ -29,10 +30,10 @@ impl Images {
         member: MemberId,
         applied: u64,
     ) -> Result<(), Violation> {
-        let image = self.of(member);
-        facts.expect("raft.purge-order", image <= applied, || {
+        let checkpoint_index = self.index_of(member);
+        facts.expect("raft.purge-order", checkpoint_index <= applied, || {
             format!(
-                "{} has a checkpoint at index {image}, but it has only applied up to index \
+                "{} has a checkpoint at index {checkpoint_index}, but it has only applied up to index \
                  {applied}",
                 show::member(member)
             )
@@ -40,7 +41,7 @@ impl Images {
     }
 
     /// A member wants an image of its state written.
-    pub fn check_wanted(
+    pub fn check_requested(
         facts: &mut Facts,
         member: MemberId,
         index: u64,
@@ -62,22 +63,22 @@ impl Images {
         member: MemberId,
         write: &Write,
     ) -> Result<(), Violation> {
-        let there = match &write.install {
+        let checkpoint_index = match &write.install {
             Some(install) => install.index().0, // It is put in its place first.
-            None => self.of(member),
+            None => self.index_of(member),
         };
         if let Some(record) = &write.snapshot {
             let index = record.index.0;
-            facts.expect("raft.purge-order", index <= there, || {
+            facts.expect("raft.purge-order", index <= checkpoint_index, || {
                 format!(
                     "{} recorded a snapshot at index {index} in its WAL, but the checkpoint on \
-                     its disk is at index {there}",
+                     its disk is at index {checkpoint_index}",
                     show::member(member)
                 )
             })?;
         }
         match write.purge_before {
-            Some(before) => check(facts, member, before.0, there),
+            Some(before) => check_covered(facts, member, before.0, checkpoint_index),
             None => Ok(()),
         }
     }
@@ -89,7 +90,7 @@ impl Images {
         member: MemberId,
         before: u64,
     ) -> Result<(), Violation> {
-        check(facts, member, before, self.of(member))
+        check_covered(facts, member, before, self.index_of(member))
     }
 }
 
@@ -99,26 +100,31 @@ pub fn check_purged(
     facts: &mut Facts,
     member: MemberId,
     (before, removed): (u64, usize),
-    firsts: &[u64],
+    segment_starts: &[u64],
 ) -> Result<(), Violation> {
-    let is_needed = firsts.get(1).is_none_or(|next| *next >= before);
-    let is_kept = removed == 0 || firsts.first().is_some_and(|first| *first <= before);
+    let is_needed = segment_starts.get(1).is_none_or(|next| *next >= before);
+    let is_kept = removed == 0 || segment_starts.first().is_some_and(|first| *first <= before);
     facts.expect("raft.purged", is_needed && is_kept, || {
         let how = if is_kept { "too few" } else { "too many" };
         format!(
             "{} removed {how} WAL segments when it purged entries before index {before}: the \
              remaining segments start at indexes {}",
             show::member(member),
-            show::list(firsts)
+            show::list(segment_starts)
         )
     })
 }
 
-fn check(facts: &mut Facts, member: MemberId, before: u64, image: u64) -> Result<(), Violation> {
-    facts.expect("raft.purge-order", before <= image + 1, || {
+fn check_covered(
+    facts: &mut Facts,
+    member: MemberId,
+    before: u64,
+    checkpoint_index: u64,
+) -> Result<(), Violation> {
+    facts.expect("raft.purge-order", before <= checkpoint_index + 1, || {
         format!(
             "{} purged log entries before index {before}, but its checkpoint only covers up to \
-             index {image}",
+             index {checkpoint_index}",
             show::member(member)
         )
     })
@@ -133,9 +139,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_that_nobody_needs_is_seen() {
-        let check = |before, firsts: &[u64]| {
-            check_purged(&mut Facts::new(), MemberId(1), (before, 1), firsts).is_ok()
+    fn detects_too_many_or_too_few_purged_segments() {
+        let check = |before, segment_starts: &[u64]| {
+            check_purged(&mut Facts::new(), MemberId(1), (before, 1), segment_starts).is_ok()
         };
         assert!(check(9, &[1]) && check(9, &[4, 9]) && check(9, &[4, 20, 30]));
         assert!(!check(9, &[1, 8]) && !check(9, &[0, 4, 12]));
@@ -143,9 +149,9 @@ mod tests {
     }
 
     #[test]
-    fn a_log_that_goes_before_its_image_is_there_is_seen() {
+    fn detects_purge_before_checkpoint_exists() {
         const A: MemberId = MemberId(1);
-        let (mut images, mut facts) = (Images::default(), Facts::new());
+        let (mut checkpoints, mut facts) = (CheckpointIndexes::default(), Facts::new());
         let write = |record, purge_before| Write {
             snapshot: Some(SnapshotRecord {
                 index: Index(record),
@@ -155,14 +161,28 @@ mod tests {
             purge_before: Some(Index(purge_before)),
             ..Write::default()
         };
-        assert!(images.check_write(&mut facts, A, &write(9, 10)).is_err());
-        images.on_image(A, 9);
-        images.check_write(&mut facts, A, &write(9, 10)).unwrap();
-        assert!(images.check_write(&mut facts, A, &write(10, 10)).is_err());
-        assert!(images.check_write(&mut facts, A, &write(9, 11)).is_err());
-        assert!(images.check_purge(&mut facts, A, 11).is_err());
-        images.check_applied(&mut facts, A, 9).unwrap();
-        assert!(images.check_applied(&mut facts, A, 8).is_err());
-        assert!(Images::check_wanted(&mut facts, A, 9, 8).is_err());
+        assert!(
+            checkpoints
+                .check_write(&mut facts, A, &write(9, 10))
+                .is_err()
+        );
+        checkpoints.on_checkpoint(A, 9);
+        checkpoints
+            .check_write(&mut facts, A, &write(9, 10))
+            .unwrap();
+        assert!(
+            checkpoints
+                .check_write(&mut facts, A, &write(10, 10))
+                .is_err()
+        );
+        assert!(
+            checkpoints
+                .check_write(&mut facts, A, &write(9, 11))
+                .is_err()
+        );
+        assert!(checkpoints.check_purge(&mut facts, A, 11).is_err());
+        checkpoints.check_applied(&mut facts, A, 9).unwrap();
+        assert!(checkpoints.check_applied(&mut facts, A, 8).is_err());
+        assert!(CheckpointIndexes::check_requested(&mut facts, A, 9, 8).is_err());
     }
 }

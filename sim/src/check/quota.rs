@@ -8,6 +8,7 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request;
 
 use super::{Facts, Violation, show};
+pub use crate::compat::check_quota::*;
 
 /// What etcd counts for a put beside its key and its value.
 const PUT_BYTES: u64 = 256;
@@ -16,7 +17,7 @@ const LEASE_BYTES: u64 = 64;
 
 /// How much a member's database may hold, and how much there was of it.
 #[derive(Clone, Copy, Debug)]
-pub struct Room {
+pub struct QuotaUsage {
     /// The quota.
     pub quota_bytes: u64,
     /// What the database held when the request came to the member.
@@ -26,17 +27,17 @@ pub struct Room {
 }
 
 /// A request was answered with success.
-pub fn check_done(
+pub fn check_success(
     facts: &mut Facts,
     member: MemberId,
     request: &pb::InternalRaftRequest,
-    room: Room,
+    usage: QuotaUsage,
 ) -> Result<(), Violation> {
     let cost_bytes = cost_bytes(request);
     if cost_bytes == 0 {
         return Ok(());
     }
-    let quota_bytes = room.quota_bytes;
+    let quota_bytes = usage.quota_bytes;
     let mut check = |when: &str, bytes: u64| {
         let fits = bytes + cost_bytes < quota_bytes;
         facts.expect("quota.refused", fits, || {
@@ -47,8 +48,8 @@ pub fn check_done(
             )
         })
     };
-    check("arrived", room.came_bytes)?;
-    match room.applied_bytes {
+    check("arrived", usage.came_bytes)?;
+    match usage.applied_bytes {
         Some(bytes) => check("was applied", bytes),
         None => Ok(()),
     }
@@ -64,8 +65,8 @@ pub fn check_no_space(
     quota_bytes: u64,
 ) -> Result<(), Violation> {
     let cost_bytes = cost_bytes(request);
-    let is_over = cost_bytes > 0 && peak_bytes + cost_bytes >= quota_bytes;
-    facts.expect("quota.space", is_over, || {
+    let exceeds_quota = cost_bytes > 0 && peak_bytes + cost_bytes >= quota_bytes;
+    facts.expect("quota.space", exceeds_quota, || {
         format!(
             "{} rejected a write of {cost_bytes} bytes for lack of space, but its database used \
              at most {peak_bytes} of its {quota_bytes}-byte quota",
@@ -105,15 +106,15 @@ fn cost_of_put(put: &pb::PutRequest) -> u64 {
 }
 
 fn cost_of_txn(txn: &pb::TxnRequest) -> u64 {
-    let lists = [&txn.success, &txn.failure].map(|list| {
-        let costs = list.iter().map(|operation| match &operation.request {
+    let branches = [&txn.success, &txn.failure].map(|branch| {
+        let costs = branch.iter().map(|operation| match &operation.request {
             Some(Request::RequestPut(put)) => cost_of_put(put),
             Some(Request::RequestTxn(txn)) => cost_of_txn(txn),
             _ => 0,
         });
         costs.sum::<u64>()
     });
-    lists[0].max(lists[1])
+    branches[0].max(branches[1])
 }
 
 #[cfg(test)]
@@ -138,16 +139,16 @@ mod tests {
     }
 
     #[test]
-    fn a_put_over_the_quota_that_is_done_is_seen() {
+    fn detects_put_accepted_over_quota() {
         let mut facts = Facts::new();
-        let mut check = |came_bytes, applied_bytes| {
-            let room = Room {
+        let mut check = |arrival_bytes, applied_bytes| {
+            let usage = QuotaUsage {
                 quota_bytes: 1000,
-                came_bytes,
+                came_bytes: arrival_bytes,
                 applied_bytes,
             };
-            let done = check_done(&mut facts, MemberId(1), &request(put(b"v")), room);
-            done.map_err(|violation| violation.property)
+            let result = check_success(&mut facts, MemberId(1), &request(put(b"v")), usage);
+            result.map_err(|violation| violation.property)
         };
         // It takes 258 bytes.
         assert_eq!(check(741, None), Ok(()));
@@ -158,9 +159,9 @@ mod tests {
     }
 
     #[test]
-    fn what_takes_no_space_is_done_over_the_quota() {
+    fn delete_is_allowed_over_quota() {
         let mut facts = Facts::new();
-        let room = Room {
+        let usage = QuotaUsage {
             quota_bytes: 1000,
             came_bytes: 5000,
             applied_bytes: Some(5000),
@@ -169,24 +170,24 @@ mod tests {
             delete_range: Some(pb::DeleteRangeRequest::default()),
             ..pb::InternalRaftRequest::default()
         };
-        check_done(&mut facts, MemberId(1), &delete, room).unwrap();
+        check_success(&mut facts, MemberId(1), &delete, usage).unwrap();
         assert!(facts.iter().any(|fact| fact == ("quota.refused", 0)));
     }
 
     #[test]
-    fn a_refusal_with_room_left_is_seen() {
+    fn detects_nospace_error_under_quota() {
         let mut facts = Facts::new();
         let mut check = |peak_bytes, request| {
             check_no_space(&mut facts, MemberId(1), request, peak_bytes, 1000).is_ok()
         };
-        let (some, nothing) = (request(put(b"v")), pb::InternalRaftRequest::default());
-        assert!(check(742, &some));
-        assert!(!check(741, &some));
-        assert!(!check(5000, &nothing), "nothing needs no space");
+        let (write, empty) = (request(put(b"v")), pb::InternalRaftRequest::default());
+        assert!(check(742, &write));
+        assert!(!check(741, &write));
+        assert!(!check(5000, &empty), "nothing needs no space");
     }
 
     #[test]
-    fn a_database_that_counts_less_than_it_holds_is_seen() {
+    fn detects_underreported_database_size() {
         let kv = KeyValue {
             key: "key".into(),
             value: "value".into(),
@@ -199,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn of_a_transaction_the_dearer_list_counts_nested_ones_included() {
+    fn transaction_costs_its_larger_branch_including_nested_transactions() {
         let operation = |request| pb::RequestOp {
             request: Some(request),
         };

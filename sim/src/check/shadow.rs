@@ -25,11 +25,11 @@ pub struct Shadow {
     /// For each term: how far the log on the disk reached while that was its term. One sync may cover a write and the
     /// one that takes its entries back in a later term; what the first allowed to say may still be said, as if it had
     /// been on its way for long.
-    reached: BTreeMap<u64, u64>,
+    max_index_by_term: BTreeMap<u64, u64>,
     /// Durable writes whose first entry takes back what the terms before theirs may have put there.
-    taken_back: Vec<TakenBack>,
+    truncations: Vec<Truncation>,
     /// Writes that are not durable yet, with the entries that a snapshot stands for.
-    waiting: VecDeque<(Write, Option<Vec<Entry>>)>,
+    pending: VecDeque<(Write, Option<Vec<Entry>>)>,
     /// The last write that was emitted.
     pub write_last: WriteNumber,
 }
@@ -37,13 +37,13 @@ pub struct Shadow {
 /// One write that raised the term and took entries back: what was acknowledged in the terms between, from the first index
 /// on, may never have stood in any write of its own.
 #[derive(Clone, Copy, Debug)]
-struct TakenBack {
+struct Truncation {
     /// The term on the disk before.
-    before: u64,
+    old_term: u64,
     /// The term after.
-    after: u64,
+    new_term: u64,
     /// The first index.
-    first: u64,
+    first_index: u64,
 }
 
 impl ShadowLog {
@@ -102,13 +102,13 @@ impl Shadow {
         if let Some(entries) = &restored {
             self.memory.replace(entries.clone());
         }
-        self.waiting.push_back((write.clone(), restored));
+        self.pending.push_back((write.clone(), restored));
         self.memory.append(&write.entries)
     }
 
     /// Whether a term or a vote is on its way to the disk.
-    pub(crate) fn awaits_hard_state(&self) -> bool {
-        self.waiting
+    pub(crate) fn has_pending_hard_state(&self) -> bool {
+        self.pending
             .iter()
             .any(|(write, _)| write.hard_state.is_some())
     }
@@ -116,27 +116,30 @@ impl Shadow {
     /// Everything up to this write is on the disk.
     pub fn written(&mut self, number: WriteNumber) {
         while let Some((write, restored)) = self
-            .waiting
+            .pending
             .pop_front_if(|(write, _)| write.number <= number)
         {
             if let Some(entries) = restored {
                 self.durable.replace(entries);
             }
             self.durable.append(&write.entries);
-            let before = self.hard_state.term;
+            let old_term = self.hard_state.term;
             if let Some(hard_state) = write.hard_state {
                 self.hard_state = hard_state;
             }
-            let after = self.hard_state.term;
-            if let Some(first) = write.entries.first().filter(|_| after > before) {
+            let new_term = self.hard_state.term;
+            if let Some(first) = write.entries.first().filter(|_| new_term > old_term) {
                 let first = first.index;
-                self.taken_back.push(TakenBack {
-                    before,
-                    after,
-                    first,
+                self.truncations.push(Truncation {
+                    old_term,
+                    new_term,
+                    first_index: first,
                 });
             }
-            let reached = self.reached.entry(self.hard_state.term).or_default();
+            let reached = self
+                .max_index_by_term
+                .entry(self.hard_state.term)
+                .or_default();
             *reached = self.durable.last().max(*reached);
         }
     }
@@ -147,15 +150,15 @@ impl Shadow {
             return self.durable.last() >= index;
         }
         let is_past = term < self.hard_state.term;
-        let reached = self.reached.get(&term).copied().unwrap_or(0);
+        let reached = self.max_index_by_term.get(&term).copied().unwrap_or(0);
         // One write may hold what a later leader made of the log, and the acknowledgement of what that took back. Only what
         // came and went between two writes may be missing: the term must have been passed within that one write, and the
         // index be one that it took back.
-        let is_taken_back =
-            |it: &TakenBack| (it.before..it.after).contains(&term) && it.first <= index;
+        let was_truncated =
+            |it: &Truncation| (it.old_term..it.new_term).contains(&term) && it.first_index <= index;
         is_past
             && (reached.max(self.durable.last()) >= index
-                || self.taken_back.iter().any(is_taken_back))
+                || self.truncations.iter().any(was_truncated))
     }
 
     /// The member starts anew from what its disk holds: the entries that its checkpoint stands for, and those after.
@@ -164,9 +167,9 @@ impl Shadow {
         self.durable.append(entries);
         self.memory = self.durable.clone();
         self.hard_state = hard_state;
-        self.reached.clear();
-        self.taken_back.clear();
-        self.waiting.clear();
+        self.max_index_by_term.clear();
+        self.truncations.clear();
+        self.pending.clear();
         self.write_last = WriteNumber(0);
     }
 }
@@ -190,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn the_disk_follows_the_memory_write_by_write() {
+    fn durable_log_follows_memory_log_one_write_at_a_time() {
         let mut shadow = Shadow::default();
         assert!(shadow.emit(&write(1, &[(1, 1), (2, 1)]), None));
         assert!(shadow.emit(&write(2, &[(2, 2)]), None));
@@ -231,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn what_one_sync_wrote_and_took_back_was_there() {
+    fn entries_written_and_truncated_in_one_sync_count_as_durable() {
         let shadow = in_one_sync(&[(2, 2)]);
         assert!(shadow.has_reached(1, 3));
         assert!(shadow.has_reached(2, 2) && !shadow.has_reached(2, 3));
@@ -239,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn what_came_and_went_within_one_write_need_not_have_been_there() {
+    fn entries_truncated_before_being_written_may_be_acknowledged() {
         let mut shadow = Shadow::default();
         let write = |number, term, entries: &[(u64, u64)]| Write {
             hard_state: Some(HardState {
@@ -264,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_later_leader_took_back_must_be_there() {
+    fn untruncated_entries_must_be_durable() {
         let shadow = in_one_sync(&[]);
         assert!(shadow.has_reached(1, 3) && !shadow.has_reached(1, 4));
     }

@@ -13,7 +13,7 @@ use quorate_core::types::MemberId;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::KeyValue;
 
-use crate::record::words;
+use crate::record::summary;
 
 /// Longer lists are cut off.
 const ITEMS_MAX: usize = 8;
@@ -59,7 +59,7 @@ pub(crate) fn time(ns: u64) -> String {
 
 /// A key or value in quotes, shortened if it is long.
 pub(crate) fn quoted(bytes: &[u8]) -> String {
-    format!("{:?}", words::short(bytes))
+    format!("{:?}", summary::truncate(bytes))
 }
 
 /// A key or a range of keys.
@@ -113,7 +113,7 @@ pub(crate) fn error(error: &RequestError) -> String {
 /// The outcome of a request.
 pub(crate) fn outcome(result: &Result<Response, RequestError>) -> String {
     match result {
-        Ok(response) => format!("success ({})", words::response(response)),
+        Ok(response) => format!("success ({})", summary::response(response)),
         Err(failed) => error(failed),
     }
 }
@@ -201,7 +201,7 @@ fn plain(value: &str) -> String {
         .strip_prefix("b\"")
         .and_then(|rest| rest.strip_suffix('"'));
     match (value, text) {
-        (_, Some(text)) => format!("\"{}\"", words::short(text.as_bytes())),
+        (_, Some(text)) => format!("\"{}\"", summary::truncate(text.as_bytes())),
         ("None", _) => "unset".to_owned(),
         ("Some(", _) => "set".to_owned(),
         _ => value.trim_end_matches([' ', '(', '{']).to_owned(),

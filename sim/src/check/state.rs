@@ -77,8 +77,8 @@ pub fn check_history(
     let rows = view.history((0, 0), usize::MAX);
     let (revision, compacted) = ledger.revisions_at(applied).unwrap_or((0, -1));
     for (main, sub, change) in ledger.model().kept(revision, compacted) {
-        let place = rows.binary_search_by_key(&(main, sub), |row| (row.main, row.sub));
-        let found = place.ok().map(|place| &rows[place]);
+        let position = rows.binary_search_by_key(&(main, sub), |row| (row.main, row.sub));
+        let found = position.ok().map(|position| &rows[position]);
         let holds = found.is_some_and(|row| is_row_of(row, change));
         facts.expect("state.content", holds, || match found {
             None => format!(
@@ -116,9 +116,9 @@ pub(super) fn is_row_of(row: &Row, change: &Change) -> bool {
 /// Describes a stored row in the same words as a [`Change`].
 pub(super) fn show_row(row: &Row) -> String {
     let kv = KeyValue::decode(row.key_value.clone()).unwrap_or_default();
-    let what = if row.tombstone { "deletion" } else { "put" };
+    let kind = if row.tombstone { "deletion" } else { "put" };
     format!(
-        "the {what} of key {} at revision {}",
+        "the {kind} of key {} at revision {}",
         show::quoted(&kv.key),
         row.main
     )
@@ -144,8 +144,8 @@ impl Hashes {
         revision: i64,
     ) -> Result<Option<HashKv>, Violation> {
         let found = view.hash_kv(Revision(revision));
-        let is_there = found != Err(RequestError::FutureRev) || revision > view.revision().0;
-        facts.expect("state.content", is_there, || {
+        let is_available = found != Err(RequestError::FutureRev) || revision > view.revision().0;
+        facts.expect("state.content", is_available, || {
             format!(
                 "{} rejected HashKV for revision {revision} as a future revision, but it is \
                  already at revision {}",
@@ -156,12 +156,12 @@ impl Hashes {
         let Ok(found) = found else {
             return Ok(None);
         };
-        self.note(facts, member, found)?;
+        self.record(facts, member, found)?;
         Ok(Some(found))
     }
 
     /// A member has hashed its history.
-    pub fn note(
+    pub fn record(
         &mut self,
         facts: &mut Facts,
         member: MemberId,
@@ -169,11 +169,11 @@ impl Hashes {
     ) -> Result<(), Violation> {
         let at = (found.hash_revision.0, found.compact_revision.0);
         let hash = found.hash;
-        let known = *self.0.entry(at).or_insert(hash);
-        facts.expect("state.content", known == hash, || {
+        let first_hash = *self.0.entry(at).or_insert(hash);
+        facts.expect("state.content", first_hash == hash, || {
             format!(
                 "{} computed HashKV {hash:08x} at {}, but an earlier HashKV for the same \
-                 revisions was {known:08x}",
+                 revisions was {first_hash:08x}",
                 show::member(member),
                 show::revisions(at)
             )
@@ -190,7 +190,7 @@ mod tests {
     use crate::model::Model;
 
     #[test]
-    fn a_store_that_differs_from_the_log_is_seen() {
+    fn detects_store_that_diverges_from_the_log() {
         let ledger = Ledger::new(Model::new(1));
         let (mut store, mut facts) = (Store::new(), Facts::new());
         let view = store.view();
@@ -206,17 +206,23 @@ mod tests {
     }
 
     #[test]
-    fn hashes_that_differ_are_seen() {
+    fn detects_hash_mismatch() {
         let (mut hashes, mut facts) = (Hashes::default(), Facts::new());
         let hashed = |compacted, hash| HashKv {
             hash,
             compact_revision: Revision(compacted),
             hash_revision: Revision(5),
         };
-        hashes.note(&mut facts, MemberId(1), hashed(-1, 7)).unwrap();
-        hashes.note(&mut facts, MemberId(2), hashed(3, 8)).unwrap();
-        hashes.note(&mut facts, MemberId(2), hashed(-1, 7)).unwrap();
-        let differs = hashes.note(&mut facts, MemberId(3), hashed(-1, 8));
+        hashes
+            .record(&mut facts, MemberId(1), hashed(-1, 7))
+            .unwrap();
+        hashes
+            .record(&mut facts, MemberId(2), hashed(3, 8))
+            .unwrap();
+        hashes
+            .record(&mut facts, MemberId(2), hashed(-1, 7))
+            .unwrap();
+        let differs = hashes.record(&mut facts, MemberId(3), hashed(-1, 8));
         assert_eq!(differs.unwrap_err().property, "state.content");
     }
 }

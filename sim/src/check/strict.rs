@@ -6,6 +6,7 @@ use quorate_core::error::RequestError;
 use quorate_core::types::MemberId;
 
 use super::{Facts, Violation, show};
+pub use crate::compat::check_strict::*;
 
 /// A voter, as the member that is asked sees it.
 #[derive(Clone, Copy, Debug)]
@@ -21,47 +22,49 @@ pub struct Voter {
 }
 
 /// Why a change must be refused, if it must.
-pub fn refusal(change: &MembersChange, voters: &[Voter]) -> Option<RequestError> {
+pub fn expected_rejection(change: &MembersChange, voters: &[Voter]) -> Option<RequestError> {
     let count = |holds: fn(&Voter) -> bool| voters.iter().filter(|voter| holds(voter)).count();
     let (started, connected) = (count(|it| it.has_started), count(|it| it.is_connected));
-    let refuse = |is_short: bool, error| is_short.then_some(error);
-    let one_more = quorum(voters.len() + 1);
+    let reject_if = |lacks_quorum: bool, error| lacks_quorum.then_some(error);
+    let quorum_after_add = quorum(voters.len() + 1);
     match change {
         // The second member cannot start before it is added.
         MembersChange::Add(_) if voters.len() == 1 && started == 1 => None,
-        MembersChange::Add(new) => refuse(
-            !new.is_learner && started < one_more,
+        MembersChange::Add(new) => reject_if(
+            !new.is_learner && started < quorum_after_add,
             RequestError::MemberNotEnoughStarted,
         )
         .or_else(|| {
-            refuse(
-                voters.len() > 1 && connected < one_more,
+            reject_if(
+                voters.len() > 1 && connected < quorum_after_add,
                 RequestError::Unhealthy,
             )
         }),
         MembersChange::Remove(id) => {
-            let gone = voters.iter().find(|voter| voter.id == *id)?;
-            let is_short = started - usize::from(gone.has_started) < quorum(voters.len() - 1);
-            refuse(is_short, RequestError::MemberNotEnoughStarted).or_else(|| {
+            let removed = voters.iter().find(|voter| voter.id == *id)?;
+            let lacks_quorum =
+                started - usize::from(removed.has_started) < quorum(voters.len() - 1);
+            reject_if(lacks_quorum, RequestError::MemberNotEnoughStarted).or_else(|| {
                 // The quorum that works can lose a member that is no part of it.
-                let is_short = connected.saturating_sub(1) < quorum(voters.len() - 1);
-                refuse(gone.is_linked && is_short, RequestError::Unhealthy)
+                let lacks_quorum = connected.saturating_sub(1) < quorum(voters.len() - 1);
+                reject_if(removed.is_linked && lacks_quorum, RequestError::Unhealthy)
             })
         }
         // The learner has started.
-        MembersChange::Promote(_) => {
-            refuse(started + 1 < one_more, RequestError::MemberNotEnoughStarted)
-        }
+        MembersChange::Promote(_) => reject_if(
+            started + 1 < quorum_after_add,
+            RequestError::MemberNotEnoughStarted,
+        ),
         MembersChange::UpdateUrls { .. } => None,
     }
 }
 
 /// A member has answered a change that it had to refuse for `expected`, or not for such a reason.
-pub fn check_answer(
+pub fn check_response(
     facts: &mut Facts,
     member: MemberId,
     expected: Option<&RequestError>,
-    refused: Option<&RequestError>,
+    rejection: Option<&RequestError>,
 ) -> Result<(), Violation> {
     let is_strict = |error: &&RequestError| {
         matches!(
@@ -70,16 +73,16 @@ pub fn check_answer(
         )
     };
     // Something else may be wrong with the change as well.
-    let is_right = match (expected, refused) {
-        (None, refused) => refused.filter(is_strict).is_none(),
-        (Some(expected), Some(refused)) => !is_strict(&refused) || refused == expected,
+    let is_right = match (expected, rejection) {
+        (None, rejection) => rejection.filter(is_strict).is_none(),
+        (Some(expected), Some(rejection)) => !is_strict(&rejection) || rejection == expected,
         (Some(_), None) => false,
     };
     facts.expect("members.strict", is_right, || {
-        let [refused, expected] =
-            [refused, expected].map(|error| error.map_or("no rejection".to_owned(), show::error));
+        let [rejection, expected] =
+            [rejection, expected].map(|error| error.map_or("no rejection".to_owned(), show::error));
         format!(
-            "{} applied the strict reconfiguration check incorrectly: got {refused}, expected \
+            "{} applied the strict reconfiguration check incorrectly: got {rejection}, expected \
              {expected}",
             show::member(member)
         )
@@ -116,33 +119,52 @@ mod tests {
     }
 
     #[test]
-    fn a_change_needs_a_quorum_of_those_that_vote_after_it() {
+    fn change_needs_quorum_of_the_resulting_voters() {
         use RequestError::{MemberNotEnoughStarted as Started, Unhealthy};
-        assert_eq!(refusal(&add(false), &voters(1, 1, 1, 1)), None);
-        assert_eq!(refusal(&add(false), &voters(3, 3, 3, 3)), None);
-        assert_eq!(refusal(&add(false), &voters(3, 2, 3, 3)), Some(Started));
-        assert_eq!(refusal(&add(true), &voters(3, 2, 3, 3)), None);
-        assert_eq!(refusal(&add(true), &voters(3, 3, 3, 2)), Some(Unhealthy));
-        let remove = |id| MembersChange::Remove(MemberId(id));
-        assert_eq!(refusal(&remove(3), &voters(3, 3, 3, 3)), None);
-        assert_eq!(refusal(&remove(3), &voters(3, 3, 2, 2)), None, "it is down");
-        assert_eq!(refusal(&remove(2), &voters(3, 3, 2, 2)), Some(Unhealthy));
-        assert_eq!(refusal(&remove(1), &voters(3, 2, 3, 3)), Some(Started));
+        assert_eq!(expected_rejection(&add(false), &voters(1, 1, 1, 1)), None);
+        assert_eq!(expected_rejection(&add(false), &voters(3, 3, 3, 3)), None);
         assert_eq!(
-            refusal(&remove(7), &voters(3, 1, 1, 1)),
+            expected_rejection(&add(false), &voters(3, 2, 3, 3)),
+            Some(Started)
+        );
+        assert_eq!(expected_rejection(&add(true), &voters(3, 2, 3, 3)), None);
+        assert_eq!(
+            expected_rejection(&add(true), &voters(3, 3, 3, 2)),
+            Some(Unhealthy)
+        );
+        let remove = |id| MembersChange::Remove(MemberId(id));
+        assert_eq!(expected_rejection(&remove(3), &voters(3, 3, 3, 3)), None);
+        assert_eq!(
+            expected_rejection(&remove(3), &voters(3, 3, 2, 2)),
+            None,
+            "it is down"
+        );
+        assert_eq!(
+            expected_rejection(&remove(2), &voters(3, 3, 2, 2)),
+            Some(Unhealthy)
+        );
+        assert_eq!(
+            expected_rejection(&remove(1), &voters(3, 2, 3, 3)),
+            Some(Started)
+        );
+        assert_eq!(
+            expected_rejection(&remove(7), &voters(3, 1, 1, 1)),
             None,
             "none that votes"
         );
         let promote = MembersChange::Promote(MemberId(9));
-        assert_eq!(refusal(&promote, &voters(3, 2, 3, 3)), None);
-        assert_eq!(refusal(&promote, &voters(3, 1, 3, 3)), Some(Started));
+        assert_eq!(expected_rejection(&promote, &voters(3, 2, 3, 3)), None);
+        assert_eq!(
+            expected_rejection(&promote, &voters(3, 1, 3, 3)),
+            Some(Started)
+        );
     }
 
     #[test]
-    fn a_wrong_answer_is_seen() {
+    fn detects_wrong_strict_check_result() {
         let (unhealthy, unknown) = (RequestError::Unhealthy, RequestError::MemberNotFound);
-        let check = |expected, refused| {
-            check_answer(&mut Facts::new(), MemberId(1), expected, refused).is_ok()
+        let check = |expected, rejection| {
+            check_response(&mut Facts::new(), MemberId(1), expected, rejection).is_ok()
         };
         assert!(check(None, None) && check(None, Some(&unknown)));
         assert!(

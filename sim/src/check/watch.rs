@@ -11,6 +11,7 @@ use quorate_proto::mvccpb::{Event, KeyValue};
 
 use super::ledger::Ledger;
 use super::{Facts, Violation, show};
+pub use crate::compat::check_watch::*;
 use crate::model::{Change, in_range};
 
 /// Two ways to lose one's place, whether a response shows it or the member's cursor.
@@ -19,7 +20,7 @@ const SKIPS: &str = "a watch skipped an event";
 
 /// One watch as its client follows it, over all connections.
 #[derive(Clone, Debug)]
-pub struct Follow {
+pub struct WatchChecker {
     /// The first key.
     pub key: Bytes,
     /// The end of the range, in etcd's way.
@@ -34,7 +35,7 @@ pub struct Follow {
 
 /// What a response means for the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Heard {
+pub enum WatchOutcome {
     /// The watch goes on.
     Going,
     /// It was cancelled: go on from this compact revision.
@@ -43,30 +44,30 @@ pub enum Heard {
     Cancelled,
 }
 
-impl fmt::Display for Follow {
+impl fmt::Display for WatchChecker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "the watch on {}", show::keys(&self.key, &self.range_end))
     }
 }
 
-impl Follow {
-    fn wants(&self, change: &Change) -> bool {
+impl WatchChecker {
+    fn matches_filter(&self, change: &Change) -> bool {
         in_range(&self.key, &self.range_end, &change.kv.key) && !(self.no_delete && change.deleted)
     }
 
     /// What has happened from [`Follow::next`] on.
     pub fn outstanding<'a>(&'a self, ledger: &'a Ledger) -> impl Iterator<Item = &'a Change> {
         let changes = ledger.model().changes_from(self.next.max(1));
-        changes.iter().filter(|change| self.wants(change))
+        changes.iter().filter(|change| self.matches_filter(change))
     }
 
     /// Takes a response.
-    pub fn hear(
+    pub fn on_response(
         &mut self,
         facts: &mut Facts,
         ledger: &Ledger,
         response: &pb::WatchResponse,
-    ) -> Result<Heard, Violation> {
+    ) -> Result<WatchOutcome, Violation> {
         let revision = response.header.as_ref().map_or(0, |header| header.revision);
         if response.canceled {
             return self.on_cancel(facts, ledger, response.compact_revision);
@@ -75,14 +76,14 @@ impl Follow {
             if self.next == 0 {
                 self.next = revision + 1;
             }
-            return Ok(Heard::Going);
+            return Ok(WatchOutcome::Going);
         }
         if response.events.is_empty() {
             self.on_progress(facts, ledger, revision)?;
         } else {
             self.on_events(facts, ledger, &response.events, revision)?;
         }
-        Ok(Heard::Going)
+        Ok(WatchOutcome::Going)
     }
 
     /// Its member would go on at this revision; it was asked to begin at `asked`.
@@ -90,19 +91,20 @@ impl Follow {
         &self,
         facts: &mut Facts,
         ledger: &Ledger,
-        asked: i64,
+        start_revision: i64,
         cursor: i64,
     ) -> Result<(), Violation> {
-        facts.expect("watch.delivery", cursor >= asked, || {
+        facts.expect("watch.delivery", cursor >= start_revision, || {
             format!(
-                "a watch started too early: {self} requested revision {asked}, but the member \
+                "a watch started too early: {self} requested revision {start_revision}, but the member \
                  will deliver from revision {cursor}"
             )
         })?;
         let (first, end) = (cursor.min(self.next), cursor.max(self.next));
         let changes = ledger.model().changes_from(first.max(1)).iter();
         let mut between = changes.take_while(|change| change.kv.mod_revision < end);
-        let wrong = between.find(|change| self.wants(change) && !is_gone(ledger, change));
+        let wrong = between
+            .find(|change| self.matches_filter(change) && !is_compacted_away(ledger, change));
         facts.expect("watch.delivery", self.next == 0 || wrong.is_none(), || {
             let how = if cursor < self.next { GOES_BACK } else { SKIPS };
             let wrong = wrong.expect("it does not hold");
@@ -119,21 +121,21 @@ impl Follow {
         facts: &mut Facts,
         ledger: &Ledger,
         compacted: i64,
-    ) -> Result<Heard, Violation> {
+    ) -> Result<WatchOutcome, Violation> {
         if compacted == 0 {
-            return Ok(Heard::Cancelled);
+            return Ok(WatchOutcome::Cancelled);
         }
-        let known = ledger.model().compacted();
-        let fits = self.next < compacted && compacted <= known;
+        let committed_compact_revision = ledger.model().compacted();
+        let fits = self.next < compacted && compacted <= committed_compact_revision;
         facts.expect("watch.compacted", fits, || {
             format!(
                 "a watch was wrongly canceled as compacted: {self} needed revision {} and was \
                  given compact revision {compacted} (the committed log is {})",
                 self.next,
-                show::compaction(known)
+                show::compaction(committed_compact_revision)
             )
         })?;
-        Ok(Heard::Compacted(compacted))
+        Ok(WatchOutcome::Compacted(compacted))
     }
 
     fn on_events(
@@ -146,10 +148,10 @@ impl Follow {
         let mut expected = self.outstanding(ledger).peekable();
         let mut last = 0;
         for (number, event) in events.iter().enumerate() {
-            let fits = |change: &&Change| self.shows(ledger, event, change);
+            let fits = |change: &&Change| self.event_matches(ledger, event, change);
             while expected
                 .peek()
-                .is_some_and(|change| self.is_left_out(ledger, change, &events[number..]))
+                .is_some_and(|change| self.is_omitted(ledger, change, &events[number..]))
             {
                 expected.next();
             }
@@ -200,24 +202,24 @@ impl Follow {
 
     /// Whether a change that need not be shown any more is not among these events. Two deletions of a key in one revision
     /// look alike, so that it is told by the number of events for that key and revision.
-    fn is_left_out(&self, ledger: &Ledger, change: &Change, events: &[Event]) -> bool {
-        if !is_gone(ledger, change) {
+    fn is_omitted(&self, ledger: &Ledger, change: &Change, events: &[Event]) -> bool {
+        if !is_compacted_away(ledger, change) {
             return false;
         }
         let is_same =
             |kv: &KeyValue| kv.key == change.kv.key && kv.mod_revision == change.kv.mod_revision;
-        let shown = events.iter().filter_map(|event| event.kv.as_ref());
-        let shown = shown.filter(|kv| is_same(kv)).count();
-        let wanted = self
+        let delivered = events.iter().filter_map(|event| event.kv.as_ref());
+        let delivered = delivered.filter(|kv| is_same(kv)).count();
+        let expected = self
             .outstanding(ledger)
             .skip_while(|other| *other != change);
-        let wanted = wanted.take_while(|other| other.kv.mod_revision == change.kv.mod_revision);
-        let wanted = wanted.filter(|other| is_same(&other.kv)).count();
-        wanted > shown
+        let expected = expected.take_while(|other| other.kv.mod_revision == change.kv.mod_revision);
+        let expected = expected.filter(|other| is_same(&other.kv)).count();
+        expected > delivered
     }
 
     /// Whether an event is what a change looks like to this watch.
-    fn shows(&self, ledger: &Ledger, event: &Event, change: &Change) -> bool {
+    fn event_matches(&self, ledger: &Ledger, event: &Event, change: &Change) -> bool {
         let kind = if change.deleted {
             EventType::Delete
         } else {
@@ -231,12 +233,12 @@ impl Follow {
             .get(&change.kv.key, before)
             .filter(|_| !is_created);
         // What a compaction has taken away cannot be shown any more.
-        let may_be_gone = before < ledger.model().compacted();
-        let shows_previous = match &event.prev_kv {
-            Some(shown) => self.prev_kv && previous == Some(shown),
-            None => !self.prev_kv || previous.is_none() || may_be_gone,
+        let may_be_compacted = before < ledger.model().compacted();
+        let prev_kv_matches = match &event.prev_kv {
+            Some(prev_kv) => self.prev_kv && previous == Some(prev_kv),
+            None => !self.prev_kv || previous.is_none() || may_be_compacted,
         };
-        event.r#type == kind as i32 && event.kv.as_ref() == Some(&change.kv) && shows_previous
+        event.r#type == kind as i32 && event.kv.as_ref() == Some(&change.kv) && prev_kv_matches
     }
 
     fn on_progress(
@@ -289,7 +291,7 @@ pub fn check_length(
 
 /// Whether a change need not be shown any more: a compaction at its revision has left only what came after it in the same
 /// transaction.
-fn is_gone(ledger: &Ledger, change: &Change) -> bool {
+fn is_compacted_away(ledger: &Ledger, change: &Change) -> bool {
     let revision = change.kv.mod_revision;
     let same = ledger.model().changes_from(revision).iter();
     let mut later = same
@@ -392,8 +394,8 @@ mod tests {
         ledger
     }
 
-    fn follow(key: &'static str, range_end: &'static str, next: i64) -> Follow {
-        Follow {
+    fn checker(key: &'static str, range_end: &'static str, next: i64) -> WatchChecker {
+        WatchChecker {
             key: key.into(),
             range_end: range_end.into(),
             prev_kv: false,
@@ -417,47 +419,54 @@ mod tests {
         }
     }
 
-    fn hear(follow: &mut Follow, revision: i64, events: &[Event]) -> Result<Heard, Violation> {
+    fn deliver(
+        checker: &mut WatchChecker,
+        revision: i64,
+        events: &[Event],
+    ) -> Result<WatchOutcome, Violation> {
         let response = pb::WatchResponse {
             header: Some(header(revision)),
             events: events.to_vec(),
             ..pb::WatchResponse::default()
         };
-        follow.hear(&mut Facts::new(), &ledger(), &response)
+        checker.on_response(&mut Facts::new(), &ledger(), &response)
     }
 
     #[test]
-    fn the_history_in_order_is_accepted() {
-        let mut all = follow("a", "z", 2);
-        hear(&mut all, 3, &[event("a", 2, 2, 1), event("b", 3, 3, 1)]).unwrap();
+    fn accepts_events_in_order() {
+        let mut all = checker("a", "z", 2);
+        deliver(&mut all, 3, &[event("a", 2, 2, 1), event("b", 3, 3, 1)]).unwrap();
         assert_eq!(all.next, 4);
-        hear(&mut all, 4, &[event("a", 2, 4, 2)]).unwrap();
+        deliver(&mut all, 4, &[event("a", 2, 4, 2)]).unwrap();
         assert_eq!(all.outstanding(&ledger()).count(), 0);
-        hear(&mut follow("a", "", 3), 4, &[event("a", 2, 4, 2)]).unwrap();
+        deliver(&mut checker("a", "", 3), 4, &[event("a", 2, 4, 2)]).unwrap();
     }
 
     #[test]
-    fn of_the_compact_revision_all_of_a_transaction_is_shown_or_its_end() {
+    fn compact_revision_may_omit_overwritten_events() {
         let deletion = || Event {
             r#type: EventType::Delete as i32,
             ..event("a", 0, 3, 0)
         };
-        let heard = |events: &[Event]| {
+        let deliver_events = |events: &[Event]| {
             let response = pb::WatchResponse {
                 header: Some(header(3)),
                 events: events.to_vec(),
                 ..pb::WatchResponse::default()
             };
-            follow("a", "", 3).hear(&mut Facts::new(), &compacted_ledger(), &response)
+            checker("a", "", 3).on_response(&mut Facts::new(), &compacted_ledger(), &response)
         };
-        heard(&[deletion(), event("a", 3, 3, 1), deletion()]).unwrap();
-        heard(&[deletion()]).unwrap();
-        assert!(heard(&[event("a", 3, 3, 1)]).is_err(), "not its end");
-        assert!(heard(&[deletion(), deletion(), deletion()]).is_err());
+        deliver_events(&[deletion(), event("a", 3, 3, 1), deletion()]).unwrap();
+        deliver_events(&[deletion()]).unwrap();
+        assert!(
+            deliver_events(&[event("a", 3, 3, 1)]).is_err(),
+            "not its end"
+        );
+        assert!(deliver_events(&[deletion(), deletion(), deletion()]).is_err());
     }
 
     #[test]
-    fn gaps_repeats_strangers_and_old_events_are_seen() {
+    fn detects_skipped_duplicate_wrong_and_old_events() {
         for events in [
             vec![event("b", 3, 3, 1)],
             vec![event("a", 2, 2, 1), event("a", 2, 2, 1)],
@@ -465,15 +474,15 @@ mod tests {
             vec![event("a", 2, 2, 7)],
             vec![event("c", 2, 2, 1)],
         ] {
-            let heard = hear(&mut follow("a", "z", 2), 4, &events);
-            assert_eq!(heard.unwrap_err().property, "watch.delivery");
+            let outcome = deliver(&mut checker("a", "z", 2), 4, &events);
+            assert_eq!(outcome.unwrap_err().property, "watch.delivery");
         }
-        let old = hear(&mut follow("a", "z", 4), 4, &[event("b", 3, 3, 1)]);
+        let old = deliver(&mut checker("a", "z", 4), 4, &[event("b", 3, 3, 1)]);
         assert_eq!(old.unwrap_err().property, "watch.delivery");
     }
 
     #[test]
-    fn a_part_that_is_too_long_is_seen() {
+    fn detects_oversized_fragment() {
         let check = |count, bytes_max| {
             let response = pb::WatchResponse {
                 header: Some(header(3)),
@@ -487,22 +496,22 @@ mod tests {
     }
 
     #[test]
-    fn progress_ahead_of_an_event_is_seen() {
-        hear(&mut follow("c", "", 2), 4, &[]).unwrap();
-        let early = hear(&mut follow("a", "", 2), 2, &[]);
+    fn detects_progress_notification_ahead_of_an_event() {
+        deliver(&mut checker("c", "", 2), 4, &[]).unwrap();
+        let early = deliver(&mut checker("a", "", 2), 2, &[]);
         assert_eq!(early.unwrap_err().property, "watch.progress");
-        let below_start = hear(&mut follow("c", "", 9), 4, &[]);
+        let below_start = deliver(&mut checker("c", "", 9), 4, &[]);
         assert_eq!(below_start.unwrap_err().property, "watch.progress");
     }
 
     #[test]
-    fn a_cancellation_without_a_compaction_is_seen() {
+    fn detects_cancellation_without_compaction() {
         let response = pb::WatchResponse {
             canceled: true,
             compact_revision: 3,
             ..pb::WatchResponse::default()
         };
-        let heard = follow("a", "", 2).hear(&mut Facts::new(), &ledger(), &response);
-        assert_eq!(heard.unwrap_err().property, "watch.compacted");
+        let outcome = checker("a", "", 2).on_response(&mut Facts::new(), &ledger(), &response);
+        assert_eq!(outcome.unwrap_err().property, "watch.compacted");
     }
 }

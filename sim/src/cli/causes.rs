@@ -4,22 +4,22 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use quorate_sim::budget;
 use quorate_sim::cause::{Cause, Group, Headline, Origin, group, text};
-use quorate_sim::effort;
-use quorate_sim::shrink::{Failing, map};
+use quorate_sim::shrink::{Failing, parallel_map};
 use serde_json::{Value, json};
 
 use super::arguments::cores;
 use super::failures::{Failed, Finding, by_property};
-use super::{findings, say, stop};
+use super::{artifacts, emit, interrupt};
 
 /// Making one run small takes no more events than one core simulates in this time, if there are others.
-const ONE_MAX: Duration = Duration::from_secs(60);
+const SHRINK_LIMIT_PER_GROUP: Duration = Duration::from_secs(60);
 /// Failures whose origins are looked for between two lines of progress.
-const BATCH: usize = 50;
+const PROGRESS_BATCH: usize = 50;
 
 /// What was found out about a group, from its first failure.
-struct Explained {
+struct Analysis {
     headline: Headline,
     events_before: u64,
     smallest: Failing,
@@ -29,46 +29,46 @@ struct Explained {
 }
 
 /// That, or why nothing was.
-type Explanation = Result<Explained, String>;
+type AnalysisResult = Result<Analysis, String>;
 
 /// Groups the failures by cause, and writes a report for the first seed of each group. No further
 /// group is analyzed after `events_max` events.
-fn analyze(failures: &[Failed<'_>], out: &Path, events_max: u64) -> Vec<(Group, Explanation)> {
-    let end = effort::spent().saturating_add(events_max);
-    let explained = group(origins(failures)).into_iter().map(|group| {
-        let left = end.saturating_sub(effort::spent());
-        let budget = left.min(effort::worth(ONE_MAX));
-        let explained = explain(&failures[group.failures[0]], out, budget);
-        (group, explained)
+fn analyze(failures: &[Failed<'_>], out: &Path, events_max: u64) -> Vec<(Group, AnalysisResult)> {
+    let end = budget::spent().saturating_add(events_max);
+    let analysis = group(origins(failures)).into_iter().map(|group| {
+        let remaining = end.saturating_sub(budget::spent());
+        let budget = remaining.min(budget::events_in(SHRINK_LIMIT_PER_GROUP));
+        let analysis = analyze_failure(&failures[group.failures[0]], out, budget);
+        (group, analysis)
     });
-    explained.collect()
+    analysis.collect()
 }
 
 /// Analyzes the failures and returns one finding per cause.
 pub(super) fn find<'a>(failed: &'a [Failed<'a>], out: &Path, events_max: u64) -> Vec<Finding<'a>> {
     let mut ungrouped: BTreeSet<_> = (0..failed.len()).collect();
     let mut findings = Vec::new();
-    for (group, explained) in analyze(failed, out, events_max) {
+    for (group, analysis) in analyze(failed, out, events_max) {
         for number in &group.failures {
             ungrouped.remove(number);
         }
         let seeds: Vec<_> = group.failures.iter().map(|it| &failed[*it]).collect();
-        findings.push(match explained {
+        findings.push(match analysis {
             Ok(it) => Finding {
-                minimized: findings::describe_minimized(
+                minimized: artifacts::describe_minimized(
                     &seeds[0].subject.describe(seeds[0].seed),
                     it.events_before,
                     &it.smallest,
                 ),
                 headline: it.headline,
                 rule: text::rule(&it.smallest.failure),
-                folder: Ok(it.file.parent().unwrap_or(out).to_owned()),
+                directory: Ok(it.file.parent().unwrap_or(out).to_owned()),
                 seeds,
             },
             Err(reason) => Finding::unanalyzed(seeds, out, &reason),
         });
     }
-    let reason = match stop::is_wanted() {
+    let reason = match interrupt::is_requested() {
         true => "interrupted",
         false => "the seed passed when it was rerun",
     };
@@ -79,23 +79,26 @@ pub(super) fn find<'a>(failed: &'a [Failed<'a>], out: &Path, events_max: u64) ->
 
 /// Analyzes the failures and prints one JSON object per cause.
 pub(super) fn print_json(failures: &[Failed<'_>], out: &Path, events_max: u64) {
-    for (group, explained) in analyze(failures, out, events_max) {
-        say(to_json(&group, &explained, failures));
+    for (group, analysis) in analyze(failures, out, events_max) {
+        emit(to_json(&group, &analysis, failures));
     }
 }
 
 /// Where each run went wrong, until the user wants what is known.
 fn origins(failures: &[Failed<'_>]) -> Vec<(usize, Origin)> {
     let mut origins = Vec::new();
-    for batch in failures.chunks(BATCH).take_while(|_| !stop::is_wanted()) {
-        if failures.len() > BATCH {
+    for batch in failures
+        .chunks(PROGRESS_BATCH)
+        .take_while(|_| !interrupt::is_requested())
+    {
+        if failures.len() > PROGRESS_BATCH {
             eprintln!(
                 "grouping failures by cause: {} of {} done",
                 origins.len(),
                 failures.len()
             );
         }
-        origins.extend(map(cores(), batch.len() as u64, |number| {
+        origins.extend(parallel_map(cores(), batch.len() as u64, |number| {
             let failed = &batch[number as usize];
             Origin::find(&failed.subject.case(failed.seed))
         }));
@@ -107,9 +110,9 @@ fn origins(failures: &[Failed<'_>]) -> Vec<(usize, Origin)> {
 }
 
 /// Makes a run small, and writes its scenario, test, report and page.
-fn explain(failed: &Failed<'_>, out: &Path, events_max: u64) -> Explanation {
-    let (subject, seed) = (failed.subject, failed.seed);
-    if stop::is_wanted() {
+fn analyze_failure(failed: &Failed<'_>, out: &Path, events_max: u64) -> AnalysisResult {
+    let (source, seed) = (failed.subject, failed.seed);
+    if interrupt::is_requested() {
         return Err("interrupted".to_owned());
     }
     if events_max == 0 {
@@ -117,26 +120,27 @@ fn explain(failed: &Failed<'_>, out: &Path, events_max: u64) -> Explanation {
     }
     eprintln!(
         "minimizing {} (Ctrl-C to stop early)",
-        subject.describe(seed)
+        source.describe(seed)
     );
-    let failing = findings::failing(subject, seed)
+    let failing = artifacts::reproduce(source, seed)
         .ok_or("the failure does not recur when the run is written as a scenario")?;
     let events_before = failing.events;
-    let smallest = findings::shrink(failing, cores(), events_max);
-    let folder = findings::folder(out, subject, seed);
-    let unwritten = |error| format!("cannot write into {}: {error}", folder.display());
-    if stop::is_wanted() {
-        let file = findings::leave_smallest(&folder, &smallest).map_err(unwritten)?;
+    let smallest = artifacts::shrink(failing, cores(), events_max);
+    let directory = artifacts::directory(out, source, seed);
+    let write_error = |error| format!("cannot write into {}: {error}", directory.display());
+    if interrupt::is_requested() {
+        let file = artifacts::write_minimized(&directory, &smallest).map_err(write_error)?;
         return Err(format!(
             "interrupted; the smallest failing scenario so far is {}",
             file.display()
         ));
     }
     let cause = Cause::find(&smallest, cores());
-    let faults = subject.concrete(seed).options.plan.len();
-    let left = findings::leave_cause(&folder, &smallest, &cause, faults, &subject.repro(seed));
-    let (file, headline) = left.map_err(unwritten)?;
-    Ok(Explained {
+    let faults = source.concrete(seed).options.plan.len();
+    let written =
+        artifacts::write_analysis(&directory, &smallest, &cause, faults, &source.repro(seed));
+    let (file, headline) = written.map_err(write_error)?;
+    Ok(Analysis {
         file,
         headline,
         events_before,
@@ -145,29 +149,33 @@ fn explain(failed: &Failed<'_>, out: &Path, events_max: u64) -> Explanation {
     })
 }
 
-fn to_json(group: &Group, explanation: &Explanation, failures: &[Failed<'_>]) -> Value {
+fn to_json(group: &Group, result: &AnalysisResult, failures: &[Failed<'_>]) -> Value {
     let seeds = group.failures.iter().map(|number| {
-        let Failed { subject, seed, .. } = &failures[*number];
-        json!({"scenario": subject.scenario().map(|it| &it.name), "seed": seed})
+        let Failed {
+            subject: source,
+            seed,
+            ..
+        } = &failures[*number];
+        json!({"scenario": source.scenario().map(|it| &it.name), "seed": seed})
     });
     let seeds: Vec<_> = seeds.collect();
-    let explained = match explanation {
-        Ok(explained) => explained,
-        Err(why) => {
+    let analysis = match result {
+        Ok(analysis) => analysis,
+        Err(reason) => {
             let origin = origin_to_json(&group.origin);
-            return json!({"unexplained": why, "origin": origin, "failures": seeds});
+            return json!({"unexplained": reason, "origin": origin, "failures": seeds});
         }
     };
-    let Explained {
+    let Analysis {
         smallest,
         cause,
         file,
         headline,
         ..
-    } = explained;
+    } = analysis;
     json!({
         "cause": smallest.failure.checker,
-        "way": smallest.failure.way(),
+        "way": smallest.failure.signature(),
         "origin": origin_to_json(&cause.origin),
         "needs": cause.needed(),
         "first_difference": cause.difference.as_ref().map(|it| it.sentence()),

@@ -5,8 +5,8 @@ use std::time::Instant;
 
 use quorate_sim::crash_points::SWEEPS;
 
-use super::say;
-use crate::subject::cargo_run;
+use super::emit;
+use crate::case_source::cargo_run;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct CrashPoints {
@@ -20,7 +20,7 @@ pub(super) struct CrashPoints {
 
 impl CrashPoints {
     pub(super) fn run(&self) -> ExitCode {
-        let begun = Instant::now();
+        let start = Instant::now();
         let mut results = Vec::new();
         for sweep in SWEEPS {
             eprintln!("testing: {}", sweep.name);
@@ -29,17 +29,17 @@ impl CrashPoints {
         let command = cargo_run(&format!("crash-points --every {}", self.every));
         let headline = results.iter().find_map(|swept| swept.headline(&command));
         if let Some(headline) = &headline {
-            say(format_args!("{headline}\n"));
+            emit(format_args!("{headline}\n"));
         }
-        results.iter().for_each(say);
+        results.iter().for_each(emit);
         let verdict = if headline.is_some() {
             "FAILED"
         } else {
             "PASSED"
         };
-        say(format_args!(
+        emit(format_args!(
             "{verdict} in {:.1} s",
-            begun.elapsed().as_secs_f64()
+            start.elapsed().as_secs_f64()
         ));
         ExitCode::from(u8::from(headline.is_some()))
     }

@@ -7,8 +7,8 @@ use quorate_sim::debug::Session;
 use quorate_sim::scenario::ScenarioError;
 
 use super::arguments::find_one;
-use super::say;
-use crate::subject::Subject;
+use super::emit;
+use crate::case_source::CaseSource;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Debug {
@@ -24,11 +24,11 @@ pub(super) struct Debug {
 impl Debug {
     /// Takes commands until there are no more. In a script, one that is refused ends it.
     pub(super) fn run(&self) -> Result<ExitCode, ScenarioError> {
-        let subject = match self.standard {
-            true => Subject::Standard,
+        let source = match self.standard {
+            true => CaseSource::Standard,
             false => find_one(self.scenario.as_deref())?,
         };
-        let mut session = Session::new(subject.case(self.seed));
+        let mut session = Session::new(source.case(self.seed));
         let verdict = match &session.report().failure {
             Some(failure) => format!(
                 "failed: {} ({}). Type `why` for the evidence",
@@ -37,13 +37,13 @@ impl Debug {
             ),
             None => "passed".to_owned(),
         };
-        say(format_args!(
+        emit(format_args!(
             "{} {verdict}.\nType `help` for a list of commands.",
-            subject.describe(self.seed)
+            source.describe(self.seed)
         ));
-        let is_typed = stdin().is_terminal();
+        let is_interactive = stdin().is_terminal();
         loop {
-            if is_typed {
+            if is_interactive {
                 let _ = write!(stdout(), "> ").and_then(|()| stdout().flush());
             }
             let mut line = String::new();
@@ -56,15 +56,15 @@ impl Debug {
                 }
             }
             let line = line.trim();
-            if !is_typed && !line.is_empty() {
-                say(format_args!("> {line}"));
+            if !is_interactive && !line.is_empty() {
+                emit(format_args!("> {line}"));
             }
             match line {
                 "" => {}
                 "quit" | "exit" | "q" => return Ok(ExitCode::SUCCESS),
-                line => match session.answer(line) {
-                    Ok(answer) => say(answer),
-                    Err(error) if is_typed => say(error),
+                line => match session.execute(line) {
+                    Ok(response) => emit(response),
+                    Err(error) if is_interactive => emit(error),
                     Err(error) => {
                         eprintln!("{error}");
                         return Ok(ExitCode::from(2));

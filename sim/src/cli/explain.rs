@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use quorate_sim::scenario::ScenarioError;
 
 use super::arguments::find_one;
-use super::say;
+use super::emit;
 use crate::explain::explain;
 
 #[derive(Debug, clap::Args)]
@@ -19,8 +19,8 @@ pub(super) struct Explain {
 
 impl Explain {
     pub(super) fn run(&self) -> Result<ExitCode, ScenarioError> {
-        let subject = find_one(self.scenario.as_deref())?;
-        say(explain(&subject, self.seed));
+        let source = find_one(self.scenario.as_deref())?;
+        emit(explain(&source, self.seed));
         Ok(ExitCode::SUCCESS)
     }
 }

@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use quorate_sim::cause::{Headline, text};
 use quorate_sim::run::Failure;
 
-use super::{findings, say};
+use super::{artifacts, emit};
+use crate::case_source::CaseSource;
 use crate::output::{count, list};
-use crate::subject::Subject;
 
 /// Further causes get one line each, so that the first report stays on the screen.
 const FULL_REPORTS_MAX: usize = 3;
@@ -16,7 +16,7 @@ const SEEDS_LISTED_MAX: usize = 8;
 
 /// A seed that failed.
 pub(super) struct Failed<'a> {
-    pub(super) subject: &'a Subject,
+    pub(super) subject: &'a CaseSource,
     pub(super) seed: u64,
     pub(super) failure: Failure,
 }
@@ -29,7 +29,7 @@ pub(super) struct Finding<'a> {
     /// How the run in the headline was minimized, or why it was not.
     pub(super) minimized: String,
     /// The directory with the reports, or why they could not be written.
-    pub(super) folder: Result<PathBuf, String>,
+    pub(super) directory: Result<PathBuf, String>,
     pub(super) seeds: Vec<&'a Failed<'a>>,
 }
 
@@ -37,27 +37,27 @@ impl<'a> Finding<'a> {
     /// Reports the first of `seeds` as it is; `reason` says why it was not minimized.
     pub(super) fn unanalyzed(seeds: Vec<&'a Failed<'a>>, out: &Path, reason: &str) -> Self {
         let first = seeds[0];
-        let (headline, folder) = findings::leave_first_report(out, first);
+        let (headline, directory) = artifacts::write_initial_report(out, first);
         Self {
             headline,
             rule: text::rule(&first.failure),
             minimized: format!("no ({reason})"),
-            folder,
+            directory,
             seeds,
         }
     }
 
     fn print(&self, is_verbose: bool) {
-        say(format_args!("{}\n", self.headline));
-        let detail = |label: &str, text: &str| say(format_args!("{label:<14} {text}"));
+        emit(format_args!("{}\n", self.headline));
+        let detail = |label: &str, text: &str| emit(format_args!("{label:<14} {text}"));
         detail("Property:", self.rule);
         detail("Failing seeds:", &self.list_seeds(is_verbose));
         detail("Minimized:", &self.minimized);
-        match &self.folder {
-            Ok(folder) => findings::print_paths(folder),
+        match &self.directory {
+            Ok(directory) => artifacts::print_paths(directory),
             Err(error) => detail("Full report:", error),
         }
-        say("");
+        emit("");
     }
 
     fn list_seeds(&self, is_verbose: bool) -> String {
@@ -115,15 +115,15 @@ pub(super) fn print(findings: &[Finding<'_>], is_verbose: bool) {
     if others.is_empty() {
         return;
     }
-    say("Other failures (--verbose prints them in full):");
+    emit("Other failures (--verbose prints them in full):");
     for finding in others {
         let seeds = count(finding.seeds.len() as u64, "seed");
-        let report = match &finding.folder {
-            Ok(folder) => folder.join(findings::REPORT).display().to_string(),
+        let report = match &finding.directory {
+            Ok(directory) => directory.join(artifacts::REPORT).display().to_string(),
             Err(_) => finding.headline.command.clone(),
         };
         let anomaly = &finding.headline.anomaly;
-        say(format_args!("  {anomaly}, {seeds}: {report}"));
+        emit(format_args!("  {anomaly}, {seeds}: {report}"));
     }
-    say("");
+    emit("");
 }

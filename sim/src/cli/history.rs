@@ -12,10 +12,10 @@ use quorate_sim::run::run_at_most;
 use quorate_sim::scenario::ScenarioError;
 
 use super::arguments::find_one;
-use crate::subject::Subject;
+use crate::case_source::CaseSource;
 
 /// Clients and keys of a run whose load has no registers.
-const REGISTERS: (u64, u64) = (3, 2);
+const REGISTER_WORKLOAD: (u64, u64) = (3, 2);
 
 #[derive(Debug, clap::Args)]
 pub(super) struct History {
@@ -45,8 +45,8 @@ enum Format {
 impl History {
     pub(super) fn run(&self) -> Result<ExitCode, ScenarioError> {
         let history = match self.of.parse() {
-            Ok(seed) => of_seed(seed, &find_one(self.scenario.as_deref())?),
-            Err(_) => match of_file(Path::new(&self.of)) {
+            Ok(seed) => simulate_history(seed, &find_one(self.scenario.as_deref())?),
+            Err(_) => match read_history(Path::new(&self.of)) {
                 Ok(history) => history,
                 Err(error) => return Ok(self.fail(&error)),
             },
@@ -76,14 +76,14 @@ impl History {
 }
 
 /// What clients of registers see in the run of a seed; some join it if it has none.
-fn of_seed(seed: u64, subject: &Subject) -> history::History {
-    let mut case = subject.case(seed);
+fn simulate_history(seed: u64, source: &CaseSource) -> history::History {
+    let mut case = source.case(seed);
     let groups = &mut case.options.load.groups;
     if !groups.iter().any(|group| group.work == Work::Register) {
         eprintln!(
             "note: this run has no `register` workload, so three register clients were added"
         );
-        let (clients, keys) = REGISTERS;
+        let (clients, keys) = REGISTER_WORKLOAD;
         groups.push(Group {
             clients,
             keys,
@@ -92,13 +92,13 @@ fn of_seed(seed: u64, subject: &Subject) -> history::History {
     }
     let (report, record) = record(|| run_at_most(case, false, u64::MAX));
     if let Some(failure) = report.failure {
-        let evidence = record.plain(&failure.message);
+        let evidence = record.simplify(&failure.message);
         eprintln!("warning: the run failed: {}: {evidence}", failure.anomaly());
     }
     record.registers
 }
 
-fn of_file(file: &Path) -> Result<history::History, String> {
+fn read_history(file: &Path) -> Result<history::History, String> {
     let file = File::open(file).map_err(|error| error.to_string())?;
     let (history, _) = read_lines(BufReader::new(file)).map_err(|error| error.to_string())?;
     Ok(history)

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use crate::judge::judge;
+use crate::check_history::check_history;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Judge {
@@ -13,6 +13,6 @@ pub(super) struct Judge {
 
 impl Judge {
     pub(super) fn run(&self) -> ExitCode {
-        judge(&self.file)
+        check_history(&self.file)
     }
 }

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use quorate_sim::scenario::ScenarioError;
 
 use super::arguments::find_all;
-use super::say;
+use super::emit;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct List {
@@ -17,11 +17,11 @@ pub(super) struct List {
 impl List {
     pub(super) fn run(&self) -> Result<ExitCode, ScenarioError> {
         for scenario in find_all(&self.scenarios)? {
-            let about = scenario.about.split_inclusive(". ").next();
-            let about = about.unwrap_or_default().trim();
-            say(format_args!("{:<34} {about}", scenario.name));
+            let description = scenario.about.split_inclusive(". ").next();
+            let description = description.unwrap_or_default().trim();
+            emit(format_args!("{:<34} {description}", scenario.name));
             if let Some(reason) = &scenario.skipped_in_simulation {
-                say(format_args!("{:<34} skipped: {reason}", ""));
+                emit(format_args!("{:<34} skipped: {reason}", ""));
             }
         }
         Ok(ExitCode::SUCCESS)

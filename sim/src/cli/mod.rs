@@ -3,13 +3,16 @@
 //! Exit codes: 0 when everything holds, 1 when a seed failed or nothing was looked at that should have been, 2 when the
 //! command could not be carried out.
 
+#[cfg(feature = "museum")]
+mod accuracy;
+mod artifacts;
 mod causes;
 mod crash_points;
 mod debug;
 mod explain;
 mod failures;
-mod findings;
 mod history;
+mod interrupt;
 mod judge;
 mod list;
 #[cfg(feature = "museum")]
@@ -21,9 +24,6 @@ mod real;
 mod repro;
 mod run;
 mod shrink;
-mod stop;
-#[cfg(feature = "museum")]
-mod truth;
 
 use std::process::ExitCode;
 
@@ -32,7 +32,7 @@ use quorate_sim::run::catch_panics;
 
 use crate::arguments::{self, RunArguments};
 use crate::determinism;
-use crate::output::say;
+use crate::output::emit;
 
 #[derive(Debug, Parser)]
 #[command(
@@ -103,14 +103,14 @@ pub(crate) fn main() -> ExitCode {
     let arguments = Arguments::parse();
     #[cfg(feature = "museum")]
     if let Some(bug) = arguments.planted {
-        quorate_core::museum::plant_everywhere(bug);
+        quorate_core::museum::inject_globally(bug);
     }
     #[cfg(feature = "museum")]
     if let Some(number) = arguments.mutant {
         quorate_core::museum::plant_mutant(number);
     }
     catch_panics();
-    let done = match arguments.command {
+    let result = match arguments.command {
         None => arguments.run.run(),
         Some(Command::Run(run)) => run.run(),
         Some(Command::Judge(judge)) => Ok(judge.run()),
@@ -128,7 +128,7 @@ pub(crate) fn main() -> ExitCode {
         #[cfg(feature = "museum")]
         Some(Command::Mutants(mutants)) => mutants.run(arguments.mutant.is_some()),
     };
-    done.unwrap_or_else(|error| {
+    result.unwrap_or_else(|error| {
         eprintln!("{error}");
         ExitCode::from(2)
     })

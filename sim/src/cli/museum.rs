@@ -3,12 +3,12 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use quorate_core::museum::{Bug, CATALOGUE};
-use quorate_sim::museum::{Hunt, Search, TRAIL_SEEDS, Trail, parse};
+use quorate_core::museum::{Bug, CATALOG};
+use quorate_sim::museum::{BugTarget, SEARCH_SEED_STRIDE, Search, SearchResult, parse};
 use quorate_sim::scenario::ScenarioError;
 use serde_json::json;
 
-use super::{say, truth};
+use super::{accuracy, emit};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Museum {
@@ -40,86 +40,98 @@ pub(super) struct Museum {
 
 /// What the trails of one hunt came to.
 struct Row<'a> {
-    hunt: &'a Hunt,
-    trails: Vec<Trail>,
+    target: &'a BugTarget,
+    searches: Vec<SearchResult>,
 }
 
 impl Museum {
     pub(super) fn run(&self) -> Result<ExitCode, ScenarioError> {
-        let wanted = CATALOGUE
+        let selected = CATALOG
             .iter()
-            .filter(|exhibit| self.bugs.is_empty() || self.bugs.contains(&exhibit.bug));
-        let hunts = wanted.map(Hunt::new).collect::<Result<Vec<_>, _>>()?;
+            .filter(|bug_info| self.bugs.is_empty() || self.bugs.contains(&bug_info.bug));
+        let targets = selected
+            .map(BugTarget::new)
+            .collect::<Result<Vec<_>, _>>()?;
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let jobs = self.jobs.map_or(cores, |jobs| jobs as usize);
         if self.causes {
             let out = self.out.as_deref();
-            return Ok(truth::find(&hunts, TRAIL_SEEDS, self.seeds, jobs, out));
+            return Ok(accuracy::check_causes(
+                &targets,
+                SEARCH_SEED_STRIDE,
+                self.seeds,
+                jobs,
+                out,
+            ));
         }
         if let Some(failures) = self.groups {
-            return Ok(truth::sort(&hunts, failures, self.seeds, jobs));
+            return Ok(accuracy::check_groups(&targets, failures, self.seeds, jobs));
         }
         let search = Search {
             trails: self.trails,
             seeds_max: self.seeds,
             jobs,
         };
-        let of = |hunt| Row {
-            hunt,
-            trails: Vec::new(),
+        let new_row = |target| Row {
+            target,
+            searches: Vec::new(),
         };
-        let mut rows: Vec<_> = hunts.iter().map(of).collect();
-        let mut over = 0;
-        search.run(&hunts, |trail| {
-            over += 1;
-            let id = hunts[trail.hunt].exhibit.id;
-            let caught = trail.catch.as_ref();
-            let end = caught.map_or("not found".to_owned(), |it| {
+        let mut rows: Vec<_> = targets.iter().map(new_row).collect();
+        let mut finished = 0;
+        search.run(&targets, |result| {
+            finished += 1;
+            let id = targets[result.hunt].exhibit.id;
+            let caught = result.catch.as_ref();
+            let outcome = caught.map_or("not found".to_owned(), |it| {
                 format!("caught by {} at seed {}", it.property, it.seed)
             });
-            let of_all = hunts.len() as u64 * self.trails;
+            let total = targets.len() as u64 * self.trails;
             eprintln!(
-                "{over}/{of_all} {id}: {end}, {:.1} s",
-                trail.took.as_secs_f64()
+                "{finished}/{total} {id}: {outcome}, {:.1} s",
+                result.took.as_secs_f64()
             );
-            rows[trail.hunt].trails.push(trail);
+            rows[result.hunt].searches.push(result);
         });
         self.print(&rows);
-        let is_good = rows.iter().all(Row::is_found);
-        Ok(ExitCode::from(u8::from(!is_good)))
+        let passed = rows.iter().all(Row::is_found);
+        Ok(ExitCode::from(u8::from(!passed)))
     }
 
     fn print(&self, rows: &[Row<'_>]) {
         if self.json {
-            return rows.iter().for_each(|row| say(row.to_json()));
+            return rows.iter().for_each(|row| emit(row.to_json()));
         }
-        say("            seeds needed");
-        say("bug  found  median   p95   events  seconds  caught by                searched in");
-        rows.iter().for_each(|row| say(row.to_line()));
+        emit("            seeds needed");
+        emit("bug  found  median   p95   events  seconds  caught by                searched in");
+        rows.iter().for_each(|row| emit(row.to_line()));
         let found = rows.iter().filter(|row| row.is_found()).count();
-        say(format_args!("{found} of {} bugs found", rows.len()));
+        emit(format_args!("{found} of {} bugs found", rows.len()));
     }
 }
 
 impl Row<'_> {
     /// Whether every trail has led to the bug, and to nothing else.
     fn is_found(&self) -> bool {
-        let is_caught = |trail: &Trail| trail.catch.as_ref().is_some_and(|it| it.holds_without);
-        self.trails.iter().all(is_caught)
+        let is_caught =
+            |result: &SearchResult| result.catch.as_ref().is_some_and(|it| it.holds_without);
+        self.searches.iter().all(is_caught)
     }
 
     /// Of the seeds that were needed so many in a hundred are not more than this; `None` if the bug was not found then.
-    fn seeds(&self, percent: usize) -> Option<u64> {
-        let needed = |trail: &Trail| trail.catch.as_ref().map_or(u64::MAX, |it| it.seeds);
-        let mut needed: Vec<_> = self.trails.iter().map(needed).collect();
+    fn seeds_percentile(&self, percent: usize) -> Option<u64> {
+        let needed = |result: &SearchResult| result.catch.as_ref().map_or(u64::MAX, |it| it.seeds);
+        let mut needed: Vec<_> = self.searches.iter().map(needed).collect();
         needed.sort_unstable();
-        let place = (needed.len() * percent).div_ceil(100).max(1) - 1;
-        Some(needed[place]).filter(|seeds| *seeds != u64::MAX)
+        let index = (needed.len() * percent).div_ceil(100).max(1) - 1;
+        Some(needed[index]).filter(|seeds| *seeds != u64::MAX)
     }
 
     /// The properties that have found it, the most frequent first.
     fn properties(&self) -> Vec<&str> {
-        let caught = self.trails.iter().filter_map(|trail| trail.catch.as_ref());
+        let caught = self
+            .searches
+            .iter()
+            .filter_map(|result| result.catch.as_ref());
         let all: Vec<_> = caught.map(|it| &*it.property).collect();
         let count = |property: &str| all.iter().filter(|it| **it == property).count();
         let mut properties = all.clone();
@@ -128,70 +140,79 @@ impl Row<'_> {
         properties
     }
 
-    fn events(&self) -> u64 {
-        let caught = self.trails.iter().filter_map(|trail| trail.catch.as_ref());
+    fn median_events(&self) -> u64 {
+        let caught = self
+            .searches
+            .iter()
+            .filter_map(|result| result.catch.as_ref());
         let mut events: Vec<_> = caught.map(|it| it.events).collect();
         events.sort_unstable();
         events.get(events.len() / 2).copied().unwrap_or(0)
     }
 
-    fn seconds(&self) -> f64 {
-        let took = self.trails.iter().map(|trail| trail.took.as_secs_f64());
-        took.sum::<f64>() / self.trails.len() as f64
+    fn mean_seconds(&self) -> f64 {
+        let elapsed = self.searches.iter().map(|result| result.took.as_secs_f64());
+        elapsed.sum::<f64>() / self.searches.len() as f64
     }
 
     fn found(&self) -> usize {
-        let caught = self.trails.iter().filter(|trail| trail.catch.is_some());
+        let caught = self.searches.iter().filter(|result| result.catch.is_some());
         caught.count()
     }
 
     fn to_line(&self) -> String {
         let seeds = |percent| {
-            self.seeds(percent)
+            self.seeds_percentile(percent)
                 .map_or("-".to_owned(), |it| it.to_string())
         };
-        let (exhibit, properties) = (self.hunt.exhibit, self.properties().join(", "));
-        let found = format!("{}/{}", self.found(), self.trails.len());
-        let caught = self.trails.iter().filter_map(|trail| trail.catch.as_ref());
-        let stays: Vec<_> = caught
+        let (bug_info, properties) = (self.target.exhibit, self.properties().join(", "));
+        let found = format!("{}/{}", self.found(), self.searches.len());
+        let caught = self
+            .searches
+            .iter()
+            .filter_map(|result| result.catch.as_ref());
+        let unrelated: Vec<_> = caught
             .filter(|it| !it.holds_without)
             .map(|it| it.seed.to_string())
             .collect();
-        let note = match stays.is_empty() {
+        let note = match unrelated.is_empty() {
             true => String::new(),
             false => format!(
                 "; these seeds also fail without the bug: {}",
-                stays.join(", ")
+                unrelated.join(", ")
             ),
         };
         format!(
             "{}  {found:<5}  {:>6}  {:>4}  {:>7}  {:>7.1}  {properties:<23}  {}{note}",
-            exhibit.id,
+            bug_info.id,
             seeds(50),
             seeds(95),
-            self.events(),
-            self.seconds(),
-            self.hunt.ground(),
+            self.median_events(),
+            self.mean_seconds(),
+            self.target.scenario_name(),
         )
     }
 
     fn to_json(&self) -> String {
-        let exhibit = self.hunt.exhibit;
-        let caught = self.trails.iter().filter_map(|trail| trail.catch.as_ref());
+        let bug_info = self.target.exhibit;
+        let caught = self
+            .searches
+            .iter()
+            .filter_map(|result| result.catch.as_ref());
         let line = json!({
-            "bug": exhibit.id,
-            "name": format!("{:?}", exhibit.bug),
-            "source": exhibit.source,
-            "mechanism": exhibit.mechanism,
-            "scenario": self.hunt.scenario.as_ref().map(|scenario| &scenario.name),
+            "bug": bug_info.id,
+            "name": format!("{:?}", bug_info.bug),
+            "source": bug_info.source,
+            "mechanism": bug_info.mechanism,
+            "scenario": self.target.scenario.as_ref().map(|scenario| &scenario.name),
             "verdict": if self.is_found() { "found" } else { "missed" },
             "found": self.found(),
-            "trails": self.trails.len(),
+            "trails": self.searches.len(),
             "properties": self.properties(),
-            "seeds_median": self.seeds(50),
-            "seeds_95": self.seeds(95),
-            "events": self.events(),
-            "seconds": self.seconds(),
+            "seeds_median": self.seeds_percentile(50),
+            "seeds_95": self.seeds_percentile(95),
+            "events": self.median_events(),
+            "seconds": self.mean_seconds(),
             "failing_seeds": caught.map(|it| it.seed).collect::<Vec<_>>(),
         });
         line.to_string()

@@ -7,13 +7,13 @@ use std::io::BufRead as _;
 use std::process::ExitCode;
 
 use quorate_core::museum::{Effect, survey};
-use quorate_sim::check::deaf;
+use quorate_sim::check::keep_going;
 use quorate_sim::run::run_at_most;
 use quorate_sim::scenario::ScenarioError;
 use serde_json::json;
 
 use super::arguments::find_one;
-use super::say;
+use super::emit;
 
 /// How many times the events of a failing run its repetition may have.
 const EVENTS_FACTOR: u64 = 4;
@@ -21,64 +21,65 @@ const EVENTS_FACTOR: u64 = 4;
 const EVENTS_MIN: u64 = 50_000;
 
 /// One in so many runs is carried out twice, and must be the same.
-const REPEATED_EVERY: u64 = 12;
+const DETERMINISM_CHECK_INTERVAL: u64 = 12;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Mutants {}
 
 impl Mutants {
-    pub(super) fn run(&self, is_one_on: bool) -> Result<ExitCode, ScenarioError> {
-        let mut over = 0;
+    pub(super) fn run(&self, has_mutant: bool) -> Result<ExitCode, ScenarioError> {
+        let mut finished = 0;
         for line in std::io::stdin().lock().lines().map_while(Result::ok) {
             let (seed, scenario) = match line.split_once(' ') {
                 Some((seed, scenario)) => (seed, Some(scenario)),
                 None => (&*line, None),
             };
-            let wrong = |_| {
-                ScenarioError::of_file(&line, "expected a seed, optionally followed by a scenario")
+            let invalid = |_| {
+                ScenarioError::for_file(&line, "expected a seed, optionally followed by a scenario")
             };
-            let seed = seed.parse().map_err(wrong)?;
-            let subject = find_one(scenario)?;
-            if subject.skipped().is_some() {
-                say(json!({"run": line, "skipped": true}));
+            let seed = seed.parse().map_err(invalid)?;
+            let source = find_one(scenario)?;
+            if source.skipped().is_some() {
+                emit(json!({"run": line, "skipped": true}));
                 continue;
             }
-            let once = || subject.run(seed, false);
-            let (report, effects) = match is_one_on {
-                true => (once(), Vec::new()),
-                false => survey(once),
+            let run_once = || source.run(seed, false);
+            let (report, effects) = match has_mutant {
+                true => (run_once(), Vec::new()),
+                false => survey(run_once),
             };
-            let with = |effect| {
+            let mutants_with = |effect| {
                 let found = (0..).zip(&effects).filter(move |(_, it)| **it == effect);
                 found.map(|(number, _)| number).collect::<Vec<u32>>()
             };
-            over += 1;
+            finished += 1;
             let mut broken = report.failure.as_ref().map(|it| it.checker.clone());
-            let is_repeated = is_one_on && broken.is_none() && over % REPEATED_EVERY == 0;
-            if is_repeated && once().hash != report.hash {
+            let is_repeated =
+                has_mutant && broken.is_none() && finished % DETERMINISM_CHECK_INTERVAL == 0;
+            if is_repeated && run_once().hash != report.hash {
                 broken = Some("determinism".to_owned());
             }
             let failure = report.failure.as_ref();
-            say(json!({
+            emit(json!({
                 "run": line,
                 "events": report.events,
                 "trace_hash": report.hash.map(|hash| hash.to_string()),
                 "broken": broken,
                 "message": failure.map(|it| &it.message),
-                "same": with(Effect::Same),
-                "different": with(Effect::Different),
+                "same": mutants_with(Effect::Same),
+                "different": mutants_with(Effect::Different),
             }));
             if broken.as_deref() == Some("determinism") {
                 break;
             }
-            if is_one_on && failure.is_some() {
+            if has_mutant && failure.is_some() {
                 let events_max = (report.events * EVENTS_FACTOR).max(EVENTS_MIN);
-                let to_the_end = || run_at_most(subject.case(seed), false, events_max);
-                let (report, broken) = deaf::listen(to_the_end);
+                let run_to_end = || run_at_most(source.case(seed), false, events_max);
+                let (report, broken) = keep_going::collect_violations(run_to_end);
                 let last = report.failure.map(|it| it.checker);
                 let all: std::collections::BTreeSet<_> =
                     broken.into_iter().map(str::to_owned).chain(last).collect();
-                say(json!({"run": line, "all_broken": all}));
+                emit(json!({"run": line, "all_broken": all}));
                 break;
             }
         }

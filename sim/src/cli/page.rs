@@ -8,9 +8,9 @@ use quorate_sim::record::record;
 use quorate_sim::scenario::ScenarioError;
 
 use super::arguments::find_one;
-use super::say;
+use super::emit;
+use crate::case_source::CaseSource;
 use crate::explain::explain;
-use crate::subject::Subject;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Page {
@@ -28,16 +28,16 @@ pub(super) struct Page {
 
 impl Page {
     pub(super) fn run(&self) -> Result<ExitCode, ScenarioError> {
-        let (seed, subject) = (self.seed, self.subject()?);
-        let usual = || PathBuf::from(format!("{}-{seed}.html", subject.name()));
-        let file = self.output.clone().unwrap_or_else(usual);
-        let (report, record) = record(|| subject.run(seed, false));
+        let (seed, source) = (self.seed, self.source()?);
+        let default_path = || PathBuf::from(format!("{}-{seed}.html", source.name()));
+        let file = self.output.clone().unwrap_or_else(default_path);
+        let (report, record) = record(|| source.run(seed, false));
         let written = page::write(
             &file,
-            &page::Page {
-                title: &subject.describe(seed),
-                command: &subject.repro(seed),
-                schedule: &explain(&subject, seed),
+            &page::HtmlReport {
+                title: &source.describe(seed),
+                command: &source.repro(seed),
+                schedule: &explain(&source, seed),
                 record: &record,
                 failure: report.failure.as_ref(),
                 findings: Findings::default(),
@@ -51,16 +51,16 @@ impl Page {
             Some(failure) => format!("failed: {} ({})", failure.anomaly(), failure.checker),
             None => "passed".to_owned(),
         };
-        say(format_args!(
+        emit(format_args!(
             "seed {seed} {verdict}; wrote the HTML report to {}",
             file.display()
         ));
         Ok(ExitCode::SUCCESS)
     }
 
-    fn subject(&self) -> Result<Subject, ScenarioError> {
+    fn source(&self) -> Result<CaseSource, ScenarioError> {
         match self.standard {
-            true => Ok(Subject::Standard),
+            true => Ok(CaseSource::Standard),
             false => find_one(self.scenario.as_deref()),
         }
     }

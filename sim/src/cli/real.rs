@@ -8,7 +8,7 @@ use super::RunArguments;
 use super::arguments::parse_duration;
 
 /// The program that runs them, and the server that it runs if none is named.
-const PROGRAM: &str = "quorate-sim-real";
+const RUNNER: &str = "quorate-sim-real";
 const SERVER: &str = "quorate";
 
 #[derive(Debug, clap::Args)]
@@ -26,25 +26,25 @@ pub(super) struct Real {
 }
 
 impl Real {
-    pub(super) fn is_wanted(&self) -> bool {
+    pub(super) fn is_enabled(&self) -> bool {
         self.real
     }
 
     /// Starts the program with what it needs to know. Its exit codes are those of this one.
     pub(super) fn run(&self, runs: &RunArguments, out: &Path) -> ExitCode {
-        let program = match beside(PROGRAM) {
-            Ok(program) => program,
-            Err(error) => return misused(&error),
+        let runner = match sibling_binary(RUNNER) {
+            Ok(runner) => runner,
+            Err(error) => return usage_error(&error),
         };
         let binaries = match self.binary.is_empty() {
-            true => beside(SERVER).map(|server| vec![server]),
+            true => sibling_binary(SERVER).map(|server| vec![server]),
             false => Ok(self.binary.clone()),
         };
         let binaries = match binaries {
             Ok(binaries) => binaries,
-            Err(error) => return misused(&error),
+            Err(error) => return usage_error(&error),
         };
-        let mut command = Command::new(&program);
+        let mut command = Command::new(&runner);
         command.arg("run").args(["--jobs", &runs.jobs.to_string()]);
         command.arg("--out").arg(out);
         for binary in &binaries {
@@ -62,30 +62,30 @@ impl Real {
         command.arg("--").args(&runs.scenarios);
         match command.status() {
             Ok(status) => ExitCode::from(status.code().map_or(2, |code| code as u8)),
-            Err(error) => misused(&format!("cannot run {}: {error}", program.display())),
+            Err(error) => usage_error(&format!("cannot run {}: {error}", runner.display())),
         }
     }
 }
 
 /// A program that lies beside this one.
-fn beside(name: &str) -> Result<PathBuf, String> {
-    let own = std::env::current_exe().map_err(|error| error.to_string())?;
-    let program = own.with_file_name(name);
-    if program.is_file() {
-        return Ok(program);
+fn sibling_binary(name: &str) -> Result<PathBuf, String> {
+    let current = std::env::current_exe().map_err(|error| error.to_string())?;
+    let binary = current.with_file_name(name);
+    if binary.is_file() {
+        return Ok(binary);
     }
-    let folder = own.parent().unwrap_or(Path::new("."));
-    let release = match folder.ends_with("release") {
+    let directory = current.parent().unwrap_or(Path::new("."));
+    let release = match directory.ends_with("release") {
         true => " --release",
         false => "",
     };
     Err(format!(
-        "cannot find {name} in {}; build it with: cargo build{release} --bin {SERVER} --bin {PROGRAM}",
-        folder.display()
+        "cannot find {name} in {}; build it with: cargo build{release} --bin {SERVER} --bin {RUNNER}",
+        directory.display()
     ))
 }
 
-fn misused(error: &str) -> ExitCode {
+fn usage_error(error: &str) -> ExitCode {
     eprintln!("{error}");
     ExitCode::from(2)
 }

@@ -7,9 +7,9 @@ use quorate_sim::record::record;
 use quorate_sim::scenario::ScenarioError;
 
 use super::arguments::find_one;
-use super::say;
+use super::emit;
+use crate::case_source::CaseSource;
 use crate::explain::explain;
-use crate::subject::Subject;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Repro {
@@ -27,49 +27,49 @@ pub(super) struct Repro {
 
 impl Repro {
     pub(super) fn run(&self) -> Result<ExitCode, ScenarioError> {
-        let subject = match self.standard {
-            true => Subject::Standard,
+        let source = match self.standard {
+            true => CaseSource::Standard,
             false => find_one(self.scenario.as_deref())?,
         };
-        Ok(repeat(self.seed, &subject, self.quiet))
+        Ok(reproduce(self.seed, &source, self.quiet))
     }
 }
 
-fn repeat(seed: u64, subject: &Subject, quiet: bool) -> ExitCode {
+fn reproduce(seed: u64, source: &CaseSource, quiet: bool) -> ExitCode {
     if !quiet {
-        say(explain(subject, seed));
-        say(quorate_sim::trace::LEGEND);
+        emit(explain(source, seed));
+        emit(quorate_sim::trace::LEGEND);
     }
-    let report = subject.run(seed, !quiet);
+    let report = source.run(seed, !quiet);
     let Some(failure) = &report.failure else {
         if quiet {
-            say(explain(subject, seed));
+            emit(explain(source, seed));
         }
         let hash = report.hash.map(|hash| hash.to_string());
         let (events, hash) = (report.events, hash.unwrap_or_default());
-        say(format_args!(
+        emit(format_args!(
             "PASSED: seed {seed}, {events} events, trace hash {hash}"
         ));
         return ExitCode::SUCCESS;
     };
     // Recording is slow, so only a failing run pays for it.
-    let (_, record) = record(|| subject.run(seed, false));
-    let headline = Headline::new(failure, &record, subject.repro(seed));
+    let (_, record) = record(|| source.run(seed, false));
+    let headline = Headline::new(failure, &record, source.repro(seed));
     let gap = if quiet { "" } else { "\n" };
-    say(format_args!("{gap}{headline}\n"));
-    say(format_args!("Property:      {}", text::rule(failure)));
-    let evidence = record.plain(&failure.message);
+    emit(format_args!("{gap}{headline}\n"));
+    emit(format_args!("Property:      {}", text::rule(failure)));
+    let evidence = record.simplify(&failure.message);
     if evidence != headline.evidence {
-        say(format_args!("Full evidence: {evidence}"));
+        emit(format_args!("Full evidence: {evidence}"));
     }
-    say("");
+    emit("");
     if quiet {
-        say(explain(subject, seed));
+        emit(explain(source, seed));
     }
-    say(format_args!(
+    emit(format_args!(
         "FAILED: seed {seed}, after {} events",
         report.events
     ));
-    say(format_args!("To reproduce:\n{}", headline.command));
+    emit(format_args!("To reproduce:\n{}", headline.command));
     ExitCode::from(1)
 }

@@ -5,21 +5,21 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
+use quorate_sim::budget;
 use quorate_sim::cause::Headline;
-use quorate_sim::effort;
 use quorate_sim::scenario::ScenarioError;
 
 use super::arguments::parse_duration;
 use super::failures::{self, Failed};
 use super::real::Real;
-use super::{RunArguments, causes, findings, say};
-use crate::batch::{Batch, Ran};
+use super::{RunArguments, artifacts, causes, emit};
+use crate::batch::{Batch, FinishedRun};
+use crate::case_source::CaseSource;
 use crate::report::Report;
-use crate::subject::Subject;
 use crate::{json, tables};
 
 /// How often progress is shown.
-const PROGRESS_EVERY: Duration = Duration::from_secs(5);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// So many failures leave a report as soon as they are known; the others are listed.
 const REPORTS_MAX: usize = 20;
@@ -50,37 +50,40 @@ pub(super) struct Run {
 
 impl Run {
     pub(super) fn run(&self) -> Result<ExitCode, ScenarioError> {
-        let out = self.out.clone().unwrap_or_else(findings::usual_folder);
-        if self.real.is_wanted() {
+        let out = self
+            .out
+            .clone()
+            .unwrap_or_else(artifacts::default_directory);
+        if self.real.is_enabled() {
             return Ok(self.real.run(&self.runs, &out));
         }
         let arguments = &self.runs;
-        let mut subjects = arguments.subjects()?;
-        let reason = |subject: &Subject| {
-            let reason = subject.skipped()?;
-            Some((subject.name().to_owned(), reason.to_owned()))
+        let mut sources = arguments.sources()?;
+        let reason = |source: &CaseSource| {
+            let reason = source.skipped()?;
+            Some((source.name().to_owned(), reason.to_owned()))
         };
-        let skipped: Vec<_> = subjects.iter().filter_map(reason).collect();
-        subjects.retain(|subject| subject.skipped().is_none());
+        let skipped: Vec<_> = sources.iter().filter_map(reason).collect();
+        sources.retain(|source| source.skipped().is_none());
         let batch = Batch {
-            subjects: &subjects,
+            sources: &sources,
             seeds: arguments.range(),
-            prefers_own_seeds: arguments.seed.is_none() && arguments.seeds.is_none(),
+            uses_pinned_seeds: arguments.seed.is_none() && arguments.seeds.is_none(),
             jobs: arguments.jobs as usize,
             time_limit: arguments.time_limit,
-            stops_at_failure: arguments.fail_fast,
+            fail_fast: arguments.fail_fast,
         };
         if arguments.hashes {
-            batch.run(|ran| print_hash(&subjects, &ran));
+            batch.run(|finished| print_hash(&sources, &finished));
             return Ok(ExitCode::SUCCESS);
         }
-        let begun = Instant::now();
+        let start = Instant::now();
         let (report, failed) = self.simulate(&batch, &out);
-        let elapsed = begun.elapsed();
+        let elapsed = start.elapsed();
         if arguments.json {
-            report.each_summary(|subject, summary| say(json::of_summary(subject, summary)));
+            report.each_summary(|source, summary| emit(json::summary_line(source, summary)));
             for (name, reason) in &skipped {
-                say(json::of_skipped(name, reason));
+                emit(json::skipped_line(name, reason));
             }
             if let Some(events_max) = self.shrink_budget() {
                 causes::print_json(&failed, &out, events_max);
@@ -89,7 +92,7 @@ impl Run {
             report.print_summary(elapsed, &skipped);
             match self.verbose {
                 true => print_details(&report, &skipped),
-                false => say("Add --verbose for the counts per fault and property."),
+                false => emit("Add --verbose for the counts per fault and property."),
             }
             print_last_line(report.rerun_command());
         } else {
@@ -104,43 +107,43 @@ impl Run {
             }
             print_last_line(findings.first().map(|it| it.headline.command.clone()));
         }
-        Ok(ExitCode::from(u8::from(!report.is_good())))
+        Ok(ExitCode::from(u8::from(!report.passed())))
     }
 
     /// How many events may be simulated to minimize failures, unless that is turned off.
     fn shrink_budget(&self) -> Option<u64> {
-        (!self.no_shrink).then(|| effort::worth(self.shrink_limit))
+        (!self.no_shrink).then(|| budget::events_in(self.shrink_limit))
     }
 
     /// Runs the batch. Returns its totals and its failures, ordered by subject and seed.
     fn simulate<'a>(&self, batch: &'a Batch<'a>, out: &Path) -> (Report<'a>, Vec<Failed<'a>>) {
-        let begun = Instant::now();
-        let mut shown = begun;
+        let start = Instant::now();
+        let mut last_progress = start;
         let mut report = Report::new(batch);
         let mut failed = BTreeMap::new();
         let mut violated = BTreeSet::new();
-        batch.run(|ran| {
-            let (subject, seed) = (&batch.subjects[ran.subject], ran.report.seed);
+        batch.run(|finished| {
+            let (source, seed) = (&batch.sources[finished.source], finished.report.seed);
             let mut headline = None;
-            if let Some(failure) = ran.report.failure.clone() {
+            if let Some(failure) = finished.report.failure.clone() {
                 let is_new = violated.insert(failure.checker.clone());
                 let it = Failed {
-                    subject,
+                    subject: source,
                     seed,
                     failure,
                 };
                 if is_new || failed.len() < REPORTS_MAX {
-                    headline = Some(report_at_once(out, &it, is_new));
+                    headline = Some(report_immediately(out, &it, is_new));
                 }
-                failed.insert((ran.subject, seed), it);
+                failed.insert((finished.source, seed), it);
             }
             if self.runs.json {
-                say(json::of_seed(subject, &ran, headline.as_ref()));
+                emit(json::seed_line(source, &finished, headline.as_ref()));
             }
-            report.add(ran);
-            if shown.elapsed() >= PROGRESS_EVERY {
-                shown = Instant::now();
-                report.show_progress(begun.elapsed());
+            report.add(finished);
+            if last_progress.elapsed() >= PROGRESS_INTERVAL {
+                last_progress = Instant::now();
+                report.show_progress(start.elapsed());
             }
         });
         (report, failed.into_values().collect())
@@ -149,14 +152,14 @@ impl Run {
 
 /// Writes a first report, which survives an interrupted batch. The first violation of each
 /// property is announced on stderr, because stdout must start with the final report.
-fn report_at_once(out: &Path, failed: &Failed<'_>, is_announced: bool) -> Headline {
-    let (headline, folder) = findings::leave_first_report(out, failed);
+fn report_immediately(out: &Path, failed: &Failed<'_>, is_announced: bool) -> Headline {
+    let (headline, directory) = artifacts::write_initial_report(out, failed);
     let seed = failed.subject.describe(failed.seed);
-    match folder {
-        Ok(folder) if is_announced => eprintln!(
+    match directory {
+        Ok(directory) if is_announced => eprintln!(
             "{seed} failed: {}; see {}",
             headline.anomaly,
-            folder.join(findings::REPORT).display()
+            directory.join(artifacts::REPORT).display()
         ),
         Ok(_) => {}
         Err(error) => eprintln!("{seed} failed: {}; {error}", headline.anomaly),
@@ -167,7 +170,7 @@ fn report_at_once(out: &Path, failed: &Failed<'_>, is_announced: bool) -> Headli
 fn print_details(report: &Report<'_>, skipped: &[(String, String)]) {
     report.print_gaps(true);
     for (name, reason) in skipped {
-        say(format_args!("  {name} was skipped: {reason}"));
+        emit(format_args!("  {name} was skipped: {reason}"));
     }
     tables::print(report);
 }
@@ -175,13 +178,13 @@ fn print_details(report: &Report<'_>, skipped: &[(String, String)]) {
 /// Scripts rely on the last line of a failed run being the bare command that reproduces it.
 fn print_last_line(command: Option<String>) {
     if let Some(command) = command {
-        say(format_args!("To reproduce:\n{command}"));
+        emit(format_args!("To reproduce:\n{command}"));
     }
 }
 
-fn print_hash(subjects: &[Subject], ran: &Ran) {
-    let hash = ran.report.hash;
+fn print_hash(sources: &[CaseSource], finished: &FinishedRun) {
+    let hash = finished.report.hash;
     let hash = hash.map_or_else(|| "panic".to_owned(), |hash| hash.to_string());
-    let argument = subjects[ran.subject].argument();
-    say(format_args!("{} {hash}{argument}", ran.report.seed));
+    let argument = sources[finished.source].argument();
+    emit(format_args!("{} {hash}{argument}", finished.report.seed));
 }

@@ -4,13 +4,13 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
+use quorate_sim::budget;
 use quorate_sim::cause::{Cause, text};
-use quorate_sim::effort;
 use quorate_sim::scenario::ScenarioError;
 
 use super::arguments::{cores, find_one, parse_duration};
-use super::{findings, say, stop};
-use crate::subject::Subject;
+use super::{artifacts, emit, interrupt};
+use crate::case_source::CaseSource;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Shrink {
@@ -41,68 +41,72 @@ pub(super) struct Shrink {
 
 impl Shrink {
     pub(super) fn run(&self) -> Result<ExitCode, ScenarioError> {
-        let subject = match self.standard {
-            true => Subject::Standard,
+        let source = match self.standard {
+            true => CaseSource::Standard,
             false => find_one(self.scenario.as_deref())?,
         };
-        let Some(failing) = findings::failing(&subject, self.seed) else {
+        let Some(failing) = artifacts::reproduce(&source, self.seed) else {
             eprintln!(
                 "nothing to minimize: {} passes, or its failure does not recur when the run is written as a scenario",
-                subject.describe(self.seed)
+                source.describe(self.seed)
             );
             return Ok(ExitCode::from(2));
         };
         let jobs = self.jobs.map_or_else(cores, |jobs| jobs as usize);
-        let (begun, before) = (Instant::now(), failing.events);
+        let (start, before) = (Instant::now(), failing.events);
         let faults_before = failing.case.options.plan.len();
-        let small = findings::shrink(failing, jobs, effort::worth(self.time_limit));
-        eprintln!("minimized in {:.1} s", begun.elapsed().as_secs_f64());
-        let folder = self.folder(&subject);
+        let small = artifacts::shrink(failing, jobs, budget::events_in(self.time_limit));
+        eprintln!("minimized in {:.1} s", start.elapsed().as_secs_f64());
+        let directory = self.directory(&source);
         let unanalyzed = |file: PathBuf| {
-            let headline = findings::headline_of(&small, &file);
+            let headline = artifacts::headline_of(&small, &file);
             (file, headline, None)
         };
         let written = if let Some(file) = &self.output {
             let stem = file.file_stem().unwrap_or_default().to_string_lossy();
-            let written = std::fs::write(file, findings::as_scenario(&stem, &small));
+            let written = std::fs::write(file, artifacts::to_scenario(&stem, &small));
             written.map(|()| unanalyzed(file.clone()))
-        } else if stop::is_wanted() {
-            findings::leave_smallest(&folder, &small).map(unanalyzed)
+        } else if interrupt::is_requested() {
+            artifacts::write_minimized(&directory, &small).map(unanalyzed)
         } else {
-            let begun = Instant::now();
+            let start = Instant::now();
             let cause = Cause::find(&small, jobs);
-            eprintln!("analyzed in {:.1} s", begun.elapsed().as_secs_f64());
-            let original = subject.repro(self.seed);
-            let left = findings::leave_cause(&folder, &small, &cause, faults_before, &original);
-            left.map(|(file, headline)| (file, headline, Some(cause)))
+            eprintln!("analyzed in {:.1} s", start.elapsed().as_secs_f64());
+            let original = source.repro(self.seed);
+            let saved =
+                artifacts::write_analysis(&directory, &small, &cause, faults_before, &original);
+            saved.map(|(file, headline)| (file, headline, Some(cause)))
         };
         let (file, headline, cause) = match written {
             Ok(written) => written,
             Err(error) => {
-                let path = self.output.as_ref().unwrap_or(&folder);
+                let path = self.output.as_ref().unwrap_or(&directory);
                 eprintln!("cannot write {}: {error}", path.display());
                 return Ok(ExitCode::from(2));
             }
         };
-        let minimized = findings::describe_minimized(&subject.describe(self.seed), before, &small);
-        say(format_args!("{headline}\n"));
-        say(format_args!(
+        let minimized = artifacts::describe_minimized(&source.describe(self.seed), before, &small);
+        emit(format_args!("{headline}\n"));
+        emit(format_args!(
             "Property:      {}",
             text::rule(&small.failure)
         ));
-        say(format_args!("Minimized:     {minimized}"));
-        say(format_args!("Scenario:      {}", file.display()));
+        emit(format_args!("Minimized:     {minimized}"));
+        emit(format_args!("Scenario:      {}", file.display()));
         if let Some(cause) = cause {
-            findings::print_paths(&folder);
+            artifacts::print_paths(&directory);
             let analysis = text::explain(&cause, &small, faults_before);
-            say(format_args!("\n{}", analysis.trim_end()));
+            emit(format_args!("\n{}", analysis.trim_end()));
         }
-        say(format_args!("\nTo reproduce:\n{}", headline.command));
+        emit(format_args!("\nTo reproduce:\n{}", headline.command));
         Ok(ExitCode::SUCCESS)
     }
 
-    fn folder(&self, subject: &Subject) -> PathBuf {
-        let out = self.out.clone().unwrap_or_else(findings::usual_folder);
-        findings::folder(&out, subject, self.seed)
+    fn directory(&self, source: &CaseSource) -> PathBuf {
+        let out = self
+            .out
+            .clone()
+            .unwrap_or_else(artifacts::default_directory);
+        artifacts::directory(&out, source, self.seed)
     }
 }

@@ -2,86 +2,99 @@
 
 use crate::plan::{Field, Predicate, Subject, Term};
 use crate::record::history::MemberState;
-use crate::record::{Moment, Record};
+use crate::record::{EventIndex, Record};
 
 /// Whether a condition holds after an event. What cannot be known does not hold.
-pub(super) fn holds(record: &Record, predicate: &Predicate, moment: Moment) -> bool {
+pub(super) fn holds(record: &Record, predicate: &Predicate, event_index: EventIndex) -> bool {
     predicate.comparisons.iter().all(|comparison| {
-        let values =
-            value(record, comparison.left, moment).zip(value(record, comparison.right, moment));
+        let values = value(record, comparison.left, event_index).zip(value(
+            record,
+            comparison.right,
+            event_index,
+        ));
         values.is_some_and(|(left, right)| comparison.relation.holds(left, right))
     })
 }
 
 /// The first moment after this one at which it begins to hold.
-pub(super) fn next(record: &Record, predicate: &Predicate, after: Moment) -> Option<Moment> {
+pub(super) fn next(
+    record: &Record,
+    predicate: &Predicate,
+    after: EventIndex,
+) -> Option<EventIndex> {
     let mut held = holds(record, predicate, after);
     changes(record)
         .into_iter()
         .filter(|it| *it > after)
-        .find(|moment| {
-            let holds = holds(record, predicate, *moment);
-            let begins = holds && !held;
+        .find(|event_index| {
+            let holds = holds(record, predicate, *event_index);
+            let became_true = holds && !held;
             held = holds;
-            begins
+            became_true
         })
 }
 
 /// The last moment before this one at which it began to hold.
-pub(super) fn last(record: &Record, predicate: &Predicate, before: Moment) -> Option<Moment> {
+pub(super) fn last(
+    record: &Record,
+    predicate: &Predicate,
+    before: EventIndex,
+) -> Option<EventIndex> {
     let mut earlier = changes(record)
         .into_iter()
         .rev()
         .filter(|it| *it < before)
         .peekable();
-    while let Some(moment) = earlier.next() {
+    while let Some(event_index) = earlier.next() {
         let held = earlier
             .peek()
             .is_some_and(|it| holds(record, predicate, *it));
-        if !held && holds(record, predicate, moment) {
-            return Some(moment);
+        if !held && holds(record, predicate, event_index) {
+            return Some(event_index);
         }
     }
     None
 }
 
 /// When any member changed.
-fn changes(record: &Record) -> Vec<Moment> {
+fn changes(record: &Record) -> Vec<EventIndex> {
     let histories = record.histories.members.iter();
     let changes = histories.flat_map(|(_, history)| history.changes());
-    let mut moments: Vec<_> = changes.map(|(moment, _)| moment).collect();
-    moments.sort_unstable();
-    moments.dedup();
-    moments
+    let mut event_indexes: Vec<_> = changes.map(|(event_index, _)| event_index).collect();
+    event_indexes.sort_unstable();
+    event_indexes.dedup();
+    event_indexes
 }
 
-fn value(record: &Record, term: Term, moment: Moment) -> Option<i64> {
+fn value(record: &Record, term: Term, event_index: EventIndex) -> Option<i64> {
     let members = || {
         let histories = record.histories.members.iter();
-        histories.filter_map(|(_, history)| history.at(moment))
+        histories.filter_map(|(_, history)| history.at(event_index))
     };
-    let shown = match term.shown {
+    let base = match term.shown {
         None => 0,
         Some((Subject::Cluster, Field::Leads)) => i64::from(members().any(|state| state.leads)),
-        Some((Subject::Cluster, field)) => shown(record.histories.cluster.at(&(), moment)?, field)?,
+        Some((Subject::Cluster, field)) => {
+            field_value(record.histories.cluster.at(&(), event_index)?, field)?
+        }
         Some((Subject::Leader, field)) => {
             let leaders = members().filter(|state| state.leads);
-            shown(leaders.max_by_key(|state| state.term)?, field)?
+            field_value(leaders.max_by_key(|state| state.term)?, field)?
         }
         Some((Subject::Member(number), field)) => {
             let name = format!("m{number}");
             let (id, _) = record.members.iter().find(|(_, known)| *known == name)?;
-            match (record.histories.members.at(id, moment), field) {
+            match (record.histories.members.at(id, event_index), field) {
                 (state, Field::Runs) => i64::from(state.is_some()),
-                (state, field) => shown(state?, field)?,
+                (state, field) => field_value(state?, field)?,
             }
         }
         Some((Subject::TargetOf(_), _)) => return None,
     };
-    Some(shown + term.plus)
+    Some(base + term.plus)
 }
 
-fn shown(state: &MemberState, field: Field) -> Option<i64> {
+fn field_value(state: &MemberState, field: Field) -> Option<i64> {
     let number = |number: u64| i64::try_from(number).ok();
     match field {
         Field::Term => number(state.term),

@@ -4,8 +4,8 @@
 //! what makes it as fast backwards as forwards. Only what never happened needs a run of its own, which is what comes of
 //! a decision that is changed. Each such run can be looked at like the first one.
 
+mod choices;
 mod condition;
-mod draws;
 mod show;
 #[cfg(test)]
 mod tests;
@@ -15,8 +15,8 @@ use quorate_core::types::MemberId;
 use crate::decisions::{self, Decision, Edits};
 use crate::evidence::Evidence;
 use crate::options::Case;
-use crate::record::path::Thing;
-use crate::record::{Moment, Record, record};
+use crate::record::path::PathSubject;
+use crate::record::{EventIndex, Record, record};
 use crate::run::{SeedReport, run_at_most};
 
 /// What can be asked, on one screen.
@@ -39,21 +39,21 @@ pub const HELP: &str = "\
  help   quit";
 
 /// A run that was made.
-struct Made {
+struct RecordedRun {
     /// In what it differs from the first one.
-    about: String,
+    description: String,
     edits: Edits,
     report: SeedReport,
     record: Record,
-    at: Moment,
+    at: EventIndex,
 }
 
 /// A session that looks at a run.
 pub struct Session {
     case: Case,
-    runs: Vec<Made>,
+    runs: Vec<RecordedRun>,
     /// The run that is looked at.
-    present: usize,
+    current: usize,
 }
 
 impl Session {
@@ -62,19 +62,19 @@ impl Session {
         let mut session = Self {
             case,
             runs: Vec::new(),
-            present: 0,
+            current: 0,
         };
-        session.make(Edits::new(), "original".to_owned());
+        session.record_run(Edits::new(), "original".to_owned());
         session
     }
 
     /// What the run came to.
     pub fn report(&self) -> &SeedReport {
-        &self.runs[self.present].report
+        &self.runs[self.current].report
     }
 
     /// Carries out a command. What is wrong with it is told in a line.
-    pub fn answer(&mut self, line: &str) -> Result<String, String> {
+    pub fn execute(&mut self, line: &str) -> Result<String, String> {
         let line = line.trim();
         let (word, rest) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
         let rest = rest.trim();
@@ -93,37 +93,37 @@ impl Session {
             "since" => self.until(rest, false),
             "state" | "s" => self.state(rest),
             "keys" => {
-                let of = (!rest.is_empty()).then(|| self.member(rest)).transpose()?;
-                Ok(show::keys(self.record(), self.at(), of, None))
+                let only_member = (!rest.is_empty()).then(|| self.member(rest)).transpose()?;
+                Ok(show::keys(self.record(), self.at(), only_member, None))
             }
             "key" => Ok(show::keys(
                 self.record(),
                 self.at(),
                 None,
-                Some(wanted(rest, "a key")?.as_bytes()),
+                Some(required(rest, "a key")?.as_bytes()),
             )),
             "leases" => Ok(show::leases(self.record(), self.at())),
             "watches" => Ok(show::watchers(self.record(), self.at())),
             "changes" => self.changes(rest),
             "path" => self.path(rest),
             "why" => self.why(),
-            "draws" => draws::list(self.record(), self.at(), count(rest, 15)?),
+            "draws" => choices::list(self.record(), self.at(), count(rest, 15)?),
             "change" => self.change(rest),
             "runs" => Ok(self.list_runs()),
             "run" => {
-                let number = count(wanted(rest, "a run number")?, 0)?;
+                let number = count(required(rest, "a run number")?, 0)?;
                 let last = self.runs.len() - 1;
                 if number > last {
                     return Err(format!("there is no run {number}; the last run is {last}"));
                 }
-                self.present = number;
-                Ok(self.here())
+                self.current = number;
+                Ok(self.current_line())
             }
             _ => Err(format!("unknown command `{word}`; type `help` for a list")),
         }
     }
 
-    fn make(&mut self, edits: Edits, about: String) {
+    fn record_run(&mut self, edits: Edits, description: String) {
         let case = self.case.clone();
         let run = || {
             decisions::record(case.seed, edits.clone(), || {
@@ -132,9 +132,9 @@ impl Session {
         };
         let ((report, _), record) = record(run);
         let at = record.events.len().saturating_sub(1);
-        self.present = self.runs.len();
-        self.runs.push(Made {
-            about,
+        self.current = self.runs.len();
+        self.runs.push(RecordedRun {
+            description,
             edits,
             report,
             record,
@@ -143,19 +143,19 @@ impl Session {
     }
 
     fn record(&self) -> &Record {
-        &self.runs[self.present].record
+        &self.runs[self.current].record
     }
 
-    fn at(&self) -> Moment {
-        self.runs[self.present].at
+    fn at(&self) -> EventIndex {
+        self.runs[self.current].at
     }
 
-    fn go_to(&mut self, moment: Moment) -> String {
-        self.runs[self.present].at = moment;
-        self.here()
+    fn go_to(&mut self, event_index: EventIndex) -> String {
+        self.runs[self.current].at = event_index;
+        self.current_line()
     }
 
-    fn here(&self) -> String {
+    fn current_line(&self) -> String {
         show::event(self.record(), self.at())
     }
 
@@ -172,28 +172,28 @@ impl Session {
     }
 
     fn go(&mut self, to: &str) -> Result<String, String> {
-        let wrong = || {
+        let invalid = || {
             format!("found `{to}`, expected an event number, a time such as 2.5s, `begin` or `end`")
         };
         let record = self.record();
-        let moment = match to {
+        let event_index = match to {
             "begin" => 0,
             "end" => record.events.len() - 1,
             _ => match to.strip_suffix('s') {
                 Some(seconds) => {
-                    let seconds: f64 = seconds.parse().map_err(|_| wrong())?;
+                    let seconds: f64 = seconds.parse().map_err(|_| invalid())?;
                     if !(0.0..1e9).contains(&seconds) {
-                        return Err(wrong());
+                        return Err(invalid());
                     }
                     record.at_time((seconds * 1e9) as u64)
                 }
-                None => record.at_number(to.parse().map_err(|_| wrong())?),
+                None => record.at_number(to.parse().map_err(|_| invalid())?),
             },
         };
-        Ok(self.go_to(moment))
+        Ok(self.go_to(event_index))
     }
 
-    fn step(&mut self, rest: &str, is_on: bool) -> Result<String, String> {
+    fn step(&mut self, rest: &str, is_forward: bool) -> Result<String, String> {
         let (mut steps, mut member) = (1, None);
         for word in rest.split_whitespace() {
             match word.parse::<usize>() {
@@ -201,59 +201,62 @@ impl Session {
                 Err(_) => member = Some(self.member(word)?),
             }
         }
-        let of = |moment: &Moment| {
-            let place = self.record().events[*moment].place;
-            member.is_none_or(|member| place == crate::record::Place::Member(member))
+        let is_selected = |event_index: &EventIndex| {
+            let location = self.record().events[*event_index].place;
+            member.is_none_or(|member| location == crate::record::EventLocation::Member(member))
         };
         let steps = steps.max(1) - 1;
-        let found = match is_on {
+        let found = match is_forward {
             true => (self.at() + 1..self.record().events.len())
-                .filter(of)
+                .filter(is_selected)
                 .nth(steps),
-            false => (0..self.at()).rev().filter(of).nth(steps),
+            false => (0..self.at()).rev().filter(is_selected).nth(steps),
         };
-        let moment = found.ok_or("not enough events in that direction")?;
-        Ok(self.go_to(moment))
+        let event_index = found.ok_or("not enough events in that direction")?;
+        Ok(self.go_to(event_index))
     }
 
-    fn find(&mut self, text: &str, is_on: bool) -> Result<String, String> {
-        let text = wanted(text, "the text to search for")?;
-        let says = |moment: &Moment| show::event(self.record(), *moment).contains(text);
-        let found = match is_on {
-            true => (self.at() + 1..self.record().events.len()).find(says),
-            false => (0..self.at()).rev().find(says),
+    fn find(&mut self, text: &str, is_forward: bool) -> Result<String, String> {
+        let text = required(text, "the text to search for")?;
+        let matches_text =
+            |event_index: &EventIndex| show::event(self.record(), *event_index).contains(text);
+        let found = match is_forward {
+            true => (self.at() + 1..self.record().events.len()).find(matches_text),
+            false => (0..self.at()).rev().find(matches_text),
         };
-        let moment =
+        let event_index =
             found.ok_or_else(|| format!("no event in that direction contains `{text}`"))?;
-        Ok(self.go_to(moment))
+        Ok(self.go_to(event_index))
     }
 
-    fn until(&mut self, text: &str, is_on: bool) -> Result<String, String> {
-        let text = wanted(text, "a condition such as `m1.term > m2.term`")?;
+    fn until(&mut self, text: &str, is_forward: bool) -> Result<String, String> {
+        let text = required(text, "a condition such as `m1.term > m2.term`")?;
         let record = self.record();
         let predicate = crate::scenario::condition(text, record.members.len() as u64)?;
-        let found = match is_on {
+        let found = match is_forward {
             true => condition::next(record, &predicate, self.at()),
             false => condition::last(record, &predicate, self.at()),
         };
-        let moment = found.ok_or_else(|| {
-            let side = if is_on { "after" } else { "before" };
+        let event_index = found.ok_or_else(|| {
+            let side = if is_forward { "after" } else { "before" };
             format!("the condition never becomes true {side} this event")
         })?;
-        Ok(self.go_to(moment))
+        Ok(self.go_to(event_index))
     }
 
     fn state(&self, rest: &str) -> Result<String, String> {
         let (record, at) = (self.record(), self.at());
-        let of = (!rest.is_empty()).then(|| self.member(rest)).transpose()?;
+        let only_member = (!rest.is_empty()).then(|| self.member(rest)).transpose()?;
         let members = record.members.iter().map(|(id, _)| *id);
         // One that joins later is no member yet.
-        let has_been = |id: &MemberId| {
+        let has_joined = |id: &MemberId| {
             let mut changes = record.histories.members.get(id).into_iter();
             let first = changes.find_map(|history| history.changes().next());
-            first.is_some_and(|(moment, _)| moment <= at)
+            first.is_some_and(|(event_index, _)| event_index <= at)
         };
-        let lines = members.filter(|id| of.map_or_else(|| has_been(id), |of| of == *id));
+        let lines = members.filter(|id| {
+            only_member.map_or_else(|| has_joined(id), |only_member| only_member == *id)
+        });
         let lines = lines.map(|id| show::member(record, id, record.histories.members.at(&id, at)));
         let mut lines: Vec<_> = lines.collect();
         lines.sort_unstable();
@@ -263,29 +266,31 @@ impl Session {
     fn changes(&self, rest: &str) -> Result<String, String> {
         let record = self.record();
         let mut words = rest.split_whitespace();
-        let kind = wanted(
+        let kind = required(
             words.next().unwrap_or_default(),
             "a member, `key KEY` or `lease N`",
         )?;
         let mut lines = Vec::new();
         match kind {
             "key" => {
-                let key = wanted(words.next().unwrap_or_default(), "a key")?;
-                let of = words.next().map(|name| self.member(name)).transpose()?;
+                let key = required(words.next().unwrap_or_default(), "a key")?;
+                let only_member = words.next().map(|name| self.member(name)).transpose()?;
                 let members = record.members.iter().map(|(id, _)| *id);
-                for id in members.filter(|id| of.is_none_or(|of| of == *id)) {
-                    for (moment, value) in record.changes_of_key(id, key.as_bytes()) {
+                for id in
+                    members.filter(|id| only_member.is_none_or(|only_member| only_member == *id))
+                {
+                    for (event_index, value) in record.changes_of_key(id, key.as_bytes()) {
                         let value = value.map_or_else(
                             || "deleted".to_owned(),
                             |kv| {
                                 format!(
                                     "= {} (revision {})",
-                                    crate::record::words::short(&kv.value),
+                                    crate::record::summary::truncate(&kv.value),
                                     kv.mod_revision
                                 )
                             },
                         );
-                        lines.push((moment, format!("{}: {key} {value}", record.name(id))));
+                        lines.push((event_index, format!("{}: {key} {value}", record.name(id))));
                     }
                 }
             }
@@ -296,21 +301,24 @@ impl Session {
                     .map_err(|_| format!("found `{lease}`, expected a lease ID"))?;
                 for (id, name) in &record.members {
                     let history = record.histories.leases.get(&(*id, lease));
-                    for (moment, value) in history.into_iter().flat_map(|history| history.changes())
+                    for (event_index, value) in
+                        history.into_iter().flat_map(|history| history.changes())
                     {
                         let value = value.map_or_else(
                             || "removed".to_owned(),
                             |it| format!("has TTL {} s", it.ttl),
                         );
-                        lines.push((moment, format!("{name}: lease {lease} {value}")));
+                        lines.push((event_index, format!("{name}: lease {lease} {value}")));
                     }
                 }
             }
             name => {
                 let id = self.member(name)?;
                 let history = record.histories.members.get(&id);
-                for (moment, state) in history.into_iter().flat_map(|history| history.changes()) {
-                    lines.push((moment, show::member(record, id, state)));
+                for (event_index, state) in
+                    history.into_iter().flat_map(|history| history.changes())
+                {
+                    lines.push((event_index, show::member(record, id, state)));
                 }
             }
         }
@@ -318,8 +326,8 @@ impl Session {
             return Err(format!("no changes recorded for `{rest}`"));
         }
         lines.sort();
-        let line = |(moment, text): &(Moment, String)| {
-            let event = &record.events[*moment];
+        let line = |(event_index, text): &(EventIndex, String)| {
+            let event = &record.events[*event_index];
             format!(
                 "{:>8} {:>11.6}  {text}",
                 event.number,
@@ -332,10 +340,10 @@ impl Session {
     fn path(&self, rest: &str) -> Result<String, String> {
         let record = self.record();
         let expected = "expected `entry N`, `key KEY` or `request HEX`";
-        let thing = match rest.split_once(char::is_whitespace) {
+        let subject = match rest.split_once(char::is_whitespace) {
             None if rest.is_empty() => {
                 let operation = record.operation_at(self.at());
-                Thing::Operation(
+                PathSubject::Operation(
                     operation.ok_or(
                         "this event is not part of a request; use `path entry N`, `path key KEY` or `path request HEX`",
                     )?,
@@ -352,7 +360,7 @@ impl Session {
                     .ok_or_else(|| format!("no member ever had entry {index}"))?;
                 if let [first, .., last] = terms[..] {
                     let paths = terms.iter().map(|term| {
-                        let path = record.path(&Thing::Entry(index, *term));
+                        let path = record.path(&PathSubject::Entry(index, *term));
                         format!("entry {index} of term {term}:\n{}", self.lines(&path))
                     });
                     let paths = paths.collect::<Vec<_>>().join("\n");
@@ -360,28 +368,30 @@ impl Session {
                         "index {index} held different entries in terms {first} to {last}\n{paths}"
                     ));
                 }
-                Thing::Entry(index, *term)
+                PathSubject::Entry(index, *term)
             }
-            Some(("key", key)) => Thing::Key(key.trim().as_bytes().to_vec()),
+            Some(("key", key)) => PathSubject::Key(key.trim().as_bytes().to_vec()),
             Some(("request", id)) => {
                 let id = u64::from_str_radix(id.trim(), 16).map_err(|_| {
                     format!("found `{id}`, expected a hexadecimal request ID such as 1f")
                 })?;
-                let place = record.by_ticket(id);
-                Thing::Operation(place.ok_or_else(|| format!("no request has the ID {id:x}"))?)
+                let operation_index = record.by_ticket(id);
+                PathSubject::Operation(
+                    operation_index.ok_or_else(|| format!("no request has the ID {id:x}"))?,
+                )
             }
             _ => return Err(format!("found `{rest}`, {expected}")),
         };
-        match record.path(&thing) {
+        match record.path(&subject) {
             path if path.is_empty() => Err(format!("no events recorded for `{rest}`")),
             path => Ok(self.lines(&path)),
         }
     }
 
-    fn lines(&self, moments: &[Moment]) -> String {
-        let lines = moments
+    fn lines(&self, event_indexes: &[EventIndex]) -> String {
+        let lines = event_indexes
             .iter()
-            .map(|moment| show::event(self.record(), *moment));
+            .map(|event_index| show::event(self.record(), *event_index));
         lines.collect::<Vec<_>>().join("\n")
     }
 
@@ -394,14 +404,14 @@ impl Session {
         let Evidence {
             rule,
             seen,
-            moments,
+            moments: event_indexes,
             ..
         } = self.record().evidence(failure);
         Ok(format!(
             "anomaly: {} ({})\nproperty: {rule}\nevidence: {seen}\n{}",
             failure.anomaly(),
             failure.checker,
-            self.lines(&moments)
+            self.lines(&event_indexes)
         ))
     }
 
@@ -411,48 +421,48 @@ impl Session {
         let number: usize = number
             .parse()
             .map_err(|_| format!("found `{number}`, {expected}"))?;
-        let share: f64 = value
+        let fraction: f64 = value
             .trim()
             .parse()
             .map_err(|_| format!("found `{value}`, {expected}"))?;
-        if !(0.0..=1.0).contains(&share) {
+        if !(0.0..=1.0).contains(&fraction) {
             return Err(format!("found `{value}`, {expected}"));
         }
-        let draw = *self
+        let choice = *self
             .record()
             .draws
             .get(number)
             .ok_or_else(|| format!("there is no random choice {number}; `draws` lists them"))?;
         let decision = Decision {
-            purpose: draw.purpose,
-            node: draw.node,
-            counter: draw.counter,
+            purpose: choice.purpose,
+            node: choice.node,
+            counter: choice.counter,
         };
-        let present = &self.runs[self.present];
-        let mut edits = present.edits.clone();
-        edits.insert(decision, draws::value(share));
-        let about = format!(
-            "run {} with {} = {share}",
-            self.present,
-            draws::name(self.record(), &draw)
+        let current = &self.runs[self.current];
+        let mut edits = current.edits.clone();
+        edits.insert(decision, choices::value(fraction));
+        let description = format!(
+            "run {} with {} = {fraction}",
+            self.current,
+            choices::name(self.record(), &choice)
         );
-        self.make(edits, about);
-        let after = draw.after.min(self.record().events.len() - 1);
+        self.record_run(edits, description);
+        let after = choice.after.min(self.record().events.len() - 1);
         self.go_to(after);
-        Ok(format!("{}\n{}", self.list_runs(), self.here()))
+        Ok(format!("{}\n{}", self.list_runs(), self.current_line()))
     }
 
     fn list_runs(&self) -> String {
-        let line = |(number, made): (usize, &Made)| {
-            let mark = if number == self.present { ">" } else { " " };
-            let verdict = match &made.report.failure {
+        let line = |(number, run): (usize, &RecordedRun)| {
+            let mark = if number == self.current { ">" } else { " " };
+            let verdict = match &run.report.failure {
                 Some(failure) => format!("failed: {} ({})", failure.anomaly(), failure.checker),
                 None => "passed".to_owned(),
             };
-            let events = made.record.events.len();
+            let events = run.record.events.len();
             format!(
                 "{mark}run {number}: {}; {verdict}, {events} events",
-                made.about
+                run.description
             )
         };
         let lines = self.runs.iter().enumerate().map(line);
@@ -460,16 +470,16 @@ impl Session {
     }
 }
 
-fn wanted<'t>(text: &'t str, what: &str) -> Result<&'t str, String> {
+fn required<'t>(text: &'t str, what: &str) -> Result<&'t str, String> {
     match text.is_empty() {
         true => Err(format!("expected {what}")),
         false => Ok(text),
     }
 }
 
-fn count(text: &str, usual: usize) -> Result<usize, String> {
+fn count(text: &str, default: usize) -> Result<usize, String> {
     match text {
-        "" => Ok(usual),
+        "" => Ok(default),
         text => text
             .parse()
             .map_err(|_| format!("found `{text}`, expected a number")),

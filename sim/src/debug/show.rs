@@ -5,21 +5,21 @@ use std::fmt::Write as _;
 use quorate_core::types::MemberId;
 
 use crate::record::history::MemberState;
-use crate::record::words::short;
-use crate::record::{Moment, Record};
+use crate::record::summary::truncate;
+use crate::record::{EventIndex, Record};
 
 /// An event on a line.
-pub(super) fn event(record: &Record, moment: Moment) -> String {
-    record.event_line(moment)
+pub(super) fn event(record: &Record, event_index: EventIndex) -> String {
+    record.event_line(event_index)
 }
 
 /// The events around a moment, which has a mark.
-pub(super) fn around(record: &Record, at: Moment, count: usize) -> String {
+pub(super) fn around(record: &Record, at: EventIndex, count: usize) -> String {
     let first = at.saturating_sub(count);
     let last = (at + count).min(record.events.len() - 1);
-    let lines = (first..=last).map(|moment| {
-        let mark = if moment == at { ">" } else { " " };
-        format!("{mark}{}", event(record, moment))
+    let lines = (first..=last).map(|event_index| {
+        let mark = if event_index == at { ">" } else { " " };
+        format!("{mark}{}", event(record, event_index))
     });
     lines.collect::<Vec<_>>().join("\n")
 }
@@ -30,11 +30,11 @@ pub(super) fn member(record: &Record, id: MemberId, state: Option<&MemberState>)
     let Some(state) = state else {
         return format!("{name}: not running");
     };
-    let somebody =
+    let name_or_none =
         |id: Option<MemberId>| id.map_or_else(|| "none".to_owned(), |id| record.name(id));
     let role = match (state.leads, state.is_learner, state.leader) {
         (true, ..) => "leader".to_owned(),
-        (_, true, leader) => format!("learner (leader: {})", somebody(leader)),
+        (_, true, leader) => format!("learner (leader: {})", name_or_none(leader)),
         (.., Some(leader)) => format!("follower of {}", record.name(leader)),
         _ => "no known leader".to_owned(),
     };
@@ -46,7 +46,7 @@ pub(super) fn member(record: &Record, id: MemberId, state: Option<&MemberState>)
         "{name}: {role} in term {}, persisted vote: {}; log indexes: last {}, durable {}, committed {}, applied {}, \
          checkpoint {}; revision {}{compacted}; {} voters",
         state.term,
-        somebody(state.vote),
+        name_or_none(state.vote),
         state.last,
         state.durable,
         state.committed,
@@ -60,13 +60,14 @@ pub(super) fn member(record: &Record, id: MemberId, state: Option<&MemberState>)
 /// The keys that a member has, or one of them on all members.
 pub(super) fn keys(
     record: &Record,
-    at: Moment,
-    of: Option<MemberId>,
+    at: EventIndex,
+    only_member: Option<MemberId>,
     key: Option<&[u8]>,
 ) -> String {
     let mut text = String::new();
     for ((member, name), history) in record.histories.keys.iter() {
-        let is_wanted = of.is_none_or(|of| of == *member) && key.is_none_or(|key| key == name);
+        let is_wanted = only_member.is_none_or(|only_member| only_member == *member)
+            && key.is_none_or(|key| key == name);
         if let (true, Some(kv)) = (is_wanted, history.at(at)) {
             let lease = match kv.lease {
                 0 => String::new(),
@@ -76,8 +77,8 @@ pub(super) fn keys(
                 text,
                 "{}  {} = {}  (create revision {}, mod revision {}, version {}{lease})",
                 record.name(*member),
-                short(name),
-                short(&kv.value),
+                truncate(name),
+                truncate(&kv.value),
                 kv.create_revision,
                 kv.mod_revision,
                 kv.version
@@ -89,26 +90,26 @@ pub(super) fn keys(
 }
 
 /// The leases that members know.
-pub(super) fn leases(record: &Record, at: Moment) -> String {
+pub(super) fn leases(record: &Record, at: EventIndex) -> String {
     let mut text = String::new();
     for ((member, id), history) in record.histories.leases.iter() {
         if let Some(lease) = history.at(at) {
-            let left = match lease.remaining_ttl {
+            let remaining = match lease.remaining_ttl {
                 0 => String::new(),
-                left => format!(", {left} s left at the last lease checkpoint"),
+                remaining => format!(", {remaining} s left at the last lease checkpoint"),
             };
             let mut keys = record
                 .histories
                 .keys
                 .iter()
-                .filter_map(|((of, key), history)| {
-                    let is_attached = of == member && history.at(at)?.lease == *id;
-                    is_attached.then(|| short(key))
+                .filter_map(|((owner, key), history)| {
+                    let is_attached = owner == member && history.at(at)?.lease == *id;
+                    is_attached.then(|| truncate(key))
                 });
             let keys = keys.by_ref().collect::<Vec<_>>().join(", ");
             writeln!(
                 text,
-                "{}  lease {id}: TTL {} s{left}; keys: {keys}",
+                "{}  lease {id}: TTL {} s{remaining}; keys: {keys}",
                 record.name(*member),
                 lease.ttl
             )
@@ -119,12 +120,12 @@ pub(super) fn leases(record: &Record, at: Moment) -> String {
 }
 
 /// The watchers, and what they wait for.
-pub(super) fn watchers(record: &Record, at: Moment) -> String {
+pub(super) fn watchers(record: &Record, at: EventIndex) -> String {
     let mut text = String::new();
     for (number, history) in record.histories.watchers.iter() {
         if let Some(state) = history.at(at) {
-            let (member, follows) = (record.name(state.member), state.follows.join("; "));
-            writeln!(text, "watcher {number} at {member}: {follows}")
+            let (member, watches) = (record.name(state.member), state.follows.join("; "));
+            writeln!(text, "watcher {number} at {member}: {watches}")
                 .expect("a string takes everything");
         }
     }

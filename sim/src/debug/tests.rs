@@ -3,32 +3,32 @@ use crate::options::Options;
 use crate::random::Purpose;
 
 fn session() -> Session {
-    Session::new(Case::new(3, Options::draw_standard(3)))
+    Session::new(Case::new(3, Options::sample_standard(3)))
 }
 
 #[test]
-fn any_moment_can_be_reached_from_any_other() {
+fn stepping_forward_and_back_restores_the_state() {
     let mut session = session();
-    let end = session.answer("go end").unwrap();
-    let there = session.answer("go 2000").unwrap();
+    let end = session.execute("go end").unwrap();
+    let middle = session.execute("go 2000").unwrap();
     assert!(
-        there.trim_start().starts_with("2000 ") || there.trim_start().starts_with("2001 "),
-        "{there}"
+        middle.trim_start().starts_with("2000 ") || middle.trim_start().starts_with("2001 "),
+        "{middle}"
     );
-    let states = session.answer("state").unwrap();
+    let states = session.execute("state").unwrap();
     assert_eq!(states.lines().count(), 3);
-    session.answer("next 500").unwrap();
-    assert_ne!(session.answer("state").unwrap(), states);
-    assert_eq!(session.answer("back 500").unwrap(), there);
-    assert_eq!(session.answer("state").unwrap(), states);
-    assert_eq!(session.answer("go end").unwrap(), end);
+    session.execute("next 500").unwrap();
+    assert_ne!(session.execute("state").unwrap(), states);
+    assert_eq!(session.execute("back 500").unwrap(), middle);
+    assert_eq!(session.execute("state").unwrap(), states);
+    assert_eq!(session.execute("go end").unwrap(), end);
 }
 
 #[test]
-fn a_condition_stops_where_it_begins_to_hold() {
+fn until_and_since_stop_where_the_condition_becomes_true() {
     let mut session = session();
-    session.answer("go begin").unwrap();
-    session.answer("until leader.committed >= 30").unwrap();
+    session.execute("go begin").unwrap();
+    session.execute("until leader.committed >= 30").unwrap();
     let at = session.at();
     let committed = |session: &Session, at| {
         let states = session.record().histories.members.iter();
@@ -40,13 +40,13 @@ fn a_condition_stops_where_it_begins_to_hold() {
     };
     assert!(committed(&session, at) >= Some(30));
     assert!(committed(&session, at - 1) < Some(30));
-    session.answer("go end").unwrap();
-    session.answer("since cluster.committed >= 30").unwrap();
+    session.execute("go end").unwrap();
+    session.execute("since cluster.committed >= 30").unwrap();
     assert_eq!(session.at(), at);
 }
 
 #[test]
-fn a_key_is_followed_from_the_client_to_every_member() {
+fn path_traces_a_put_from_the_client_to_every_member() {
     let mut session = session();
     let (operation, key) = session
         .record()
@@ -56,7 +56,7 @@ fn a_key_is_followed_from_the_client_to_every_member() {
         .map(|it| (it.clone(), it.keys[0].to_string()))
         .expect("a put that was answered");
     let path = session
-        .answer(&format!("path request {:x}", operation.ticket.unwrap()))
+        .execute(&format!("path request {:x}", operation.ticket.unwrap()))
         .unwrap();
     for step in [
         "sends a request to m",
@@ -67,7 +67,7 @@ fn a_key_is_followed_from_the_client_to_every_member() {
     ] {
         assert!(path.contains(step), "no `{step}` in\n{path}");
     }
-    let changes = session.answer(&format!("changes key {key}")).unwrap();
+    let changes = session.execute(&format!("changes key {key}")).unwrap();
     assert!(
         ["m1", "m2", "m3"]
             .iter()
@@ -77,28 +77,31 @@ fn a_key_is_followed_from_the_client_to_every_member() {
 }
 
 #[test]
-fn a_decision_that_is_changed_makes_another_run_from_there_on() {
+fn changed_choice_forks_the_run_at_that_point() {
     let mut session = session();
-    let draws = &session.record().draws;
-    let is_client =
-        |draw: &crate::record::Draw| draw.purpose == Purpose::Client as u64 && draw.after > 1000;
+    let choices = &session.record().draws;
+    let is_client = |choice: &crate::record::RandomChoice| {
+        choice.purpose == Purpose::Client as u64 && choice.after > 1000
+    };
     // The second draw of a pause says how long it is, within the scale that the first one has drawn.
-    let number = draws.iter().position(is_client).expect("clients draw") + 1;
-    let draw = draws[number];
-    let other = if draw.value > u64::MAX / 2 {
+    let number = choices.iter().position(is_client).expect("clients draw") + 1;
+    let choice = choices[number];
+    let other = if choice.value > u64::MAX / 2 {
         "0.01"
     } else {
         "0.99"
     };
     let texts = |session: &Session| {
-        let before = (0..draw.after).map(|it| show::event(session.record(), it));
+        let before = (0..choice.after).map(|it| show::event(session.record(), it));
         before.collect::<Vec<_>>()
     };
     let (before, hash) = (texts(&session), session.report().hash);
-    let answer = session.answer(&format!("change {number} {other}")).unwrap();
+    let output = session
+        .execute(&format!("change {number} {other}"))
+        .unwrap();
     assert!(
-        answer.contains(">run 1: run 0 with client behavior"),
-        "{answer}"
+        output.contains(">run 1: run 0 with client behavior"),
+        "{output}"
     );
     assert_ne!(session.report().hash, hash);
     // A message that is on its way may end otherwise, which is told where it was sent.
@@ -108,15 +111,15 @@ fn a_decision_that_is_changed_makes_another_run_from_there_on() {
         .filter(|(a, b)| a == b)
         .count();
     assert!(same + 5 > before.len(), "{same} of {}", before.len());
-    session.answer("run 0").unwrap();
+    session.execute("run 0").unwrap();
     assert_eq!(session.report().hash, hash);
 }
 
 #[test]
-fn what_makes_no_sense_is_refused_in_a_line() {
+fn invalid_commands_return_one_line_errors() {
     let mut session = session();
     let at = session.at();
-    for (command, says) in [
+    for (command, expected) in [
         ("fly", "unknown command `fly`"),
         ("go nowhere", "expected an event number"),
         ("go -3s", "expected an event number"),
@@ -131,9 +134,9 @@ fn what_makes_no_sense_is_refused_in_a_line() {
         ("next 99999999", "not enough events"),
         ("why", "no property was violated"),
     ] {
-        let error = session.answer(command).unwrap_err();
+        let error = session.execute(command).unwrap_err();
         assert!(
-            error.contains(says) && error.lines().count() == 1,
+            error.contains(expected) && error.lines().count() == 1,
             "{command}: {error}"
         );
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use super::sectors::Sectors;
+use super::sectors::SectorSet;
 use crate::random::Stream;
 
 /// The unit in which written bytes survive a power loss.
@@ -17,43 +17,43 @@ pub(super) struct Content {
     /// What is on the platter.
     durable: Vec<u8>,
     /// Sectors of `current` that were written since the last sync.
-    dirty: Sectors,
+    dirty: SectorSet,
     /// Sectors of `durable` that the disk spoilt, as they should be.
-    truth: BTreeMap<usize, Spoilt>,
+    corrupted: BTreeMap<usize, CorruptSector>,
     /// Counts syncs that had something to write.
     syncs: u64,
     /// The sectors that the last of them wrote.
-    last_synced: Sectors,
+    last_synced: SectorSet,
     /// Whether it is a log. What the last sync of a log lost cannot be missed by its reader: without its last
     /// batch it looks as if that had never been written.
-    is_log: bool,
+    is_wal: bool,
 }
 
 /// A sector that is not what it should be.
 #[derive(Clone, Debug)]
-struct Spoilt {
+struct CorruptSector {
     /// What it should be.
-    truth: Vec<u8>,
+    correct_durable: Vec<u8>,
     /// What it should be once everything is synced that was written since.
-    cached: Vec<u8>,
+    correct_cached: Vec<u8>,
     /// What became of it.
-    how: Spoiling,
+    cause: CorruptionCause,
 }
 
 /// How a sector was spoilt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Spoiling {
+enum CorruptionCause {
     /// It rotted where it lay.
-    Rotten,
+    BitRot,
     /// The write of this sync went astray.
-    Astray(u64),
+    WriteFault(u64),
     /// A power loss left it half written. A member that takes it as it is, and writes it again, is right to do so.
     Torn,
 }
 
 /// How a write goes astray although its sync succeeds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Astray {
+pub(super) enum WriteFault {
     /// It goes nowhere.
     Lost,
     /// It goes to another sector of the file.
@@ -73,7 +73,7 @@ pub(super) enum Survival {
 
 impl Survival {
     /// How a power loss treats `count` unsynced things.
-    pub(super) fn draw(stream: &mut Stream, count: u64) -> Self {
+    pub(super) fn sample(stream: &mut Stream, count: u64) -> Self {
         match stream.below(4) {
             0 => Self::None,
             1 => Self::All,
@@ -95,10 +95,10 @@ impl Survival {
 
 impl Content {
     /// Allocated zeros, whose length is not durable yet.
-    pub(super) fn zeros(length: usize, is_log: bool) -> Self {
+    pub(super) fn zeros(length: usize, is_wal: bool) -> Self {
         Self {
             current: vec![0; length],
-            is_log,
+            is_wal,
             ..Self::default()
         }
     }
@@ -114,77 +114,80 @@ impl Content {
             durable: self.durable.clone(),
             ..Self::default()
         }
-        .restored(&self.truth)
+        .restored(&self.corrupted)
     }
 
-    fn restored(mut self, truth: &BTreeMap<usize, Spoilt>) -> Self {
-        for (&sector, spoilt) in truth {
-            put(&mut self.durable, sector, &spoilt.truth);
-            put(&mut self.current, sector, &spoilt.truth);
+    fn restored(mut self, corrupted: &BTreeMap<usize, CorruptSector>) -> Self {
+        for (&sector, corrupt) in corrupted {
+            put_sector(&mut self.durable, sector, &corrupt.correct_durable);
+            put_sector(&mut self.current, sector, &corrupt.correct_durable);
         }
         self
     }
 
     /// Whether something on the platter is not what it should be.
-    pub(super) fn is_spoilt(&self) -> bool {
-        !self.truth.is_empty()
+    pub(super) fn is_corrupted(&self) -> bool {
+        !self.corrupted.is_empty()
     }
 
     /// Puts everything on the platter right again.
     pub(super) fn repair(&mut self) {
-        for (sector, spoilt) in std::mem::take(&mut self.truth) {
-            put(&mut self.durable, sector, &spoilt.truth);
-            put(&mut self.current, sector, &spoilt.cached);
+        for (sector, corrupt) in std::mem::take(&mut self.corrupted) {
+            put_sector(&mut self.durable, sector, &corrupt.correct_durable);
+            put_sector(&mut self.current, sector, &corrupt.correct_cached);
         }
     }
 
     /// Sectors that rot may hit: those in use, of a log without what would not be missed.
     pub(super) fn sectors_to_rot(&self) -> Vec<usize> {
         let mut sectors = self.sectors_in_use();
-        sectors.retain(|sector| !self.is_log || !self.last_synced.contains(*sector));
+        sectors.retain(|sector| !self.is_wal || !self.last_synced.contains(*sector));
         sectors
     }
 
     /// Sectors on the platter that hold something.
     fn sectors_in_use(&self) -> Vec<usize> {
         let sectors = self.durable.chunks(SECTOR_BYTES).enumerate();
-        let holds = |(_, bytes): &(usize, &[u8])| bytes.iter().any(|&byte| byte != 0);
-        sectors.filter(holds).map(|(sector, _)| sector).collect()
+        let is_nonzero = |(_, bytes): &(usize, &[u8])| bytes.iter().any(|&byte| byte != 0);
+        sectors
+            .filter(is_nonzero)
+            .map(|(sector, _)| sector)
+            .collect()
     }
 
     /// Some bits of a sector change where they lie. What reads it from now on reads the same each time.
     pub(super) fn rot(&mut self, stream: &mut Stream, sector: usize) {
-        let before = self.platter_sector(sector).to_vec();
+        let before = self.durable_sector(sector).to_vec();
         for _ in 0..stream.between(1, 8) {
             let byte = stream.below(before.len() as u64) as usize;
             self.durable[sector * SECTOR_BYTES + byte] ^= 1 << stream.below(8);
         }
-        if self.platter_sector(sector) == before {
+        if self.durable_sector(sector) == before {
             self.durable[sector * SECTOR_BYTES] ^= 1;
         }
-        self.spoil(sector, before, Spoiling::Rotten);
+        self.mark_corrupted(sector, before, CorruptionCause::BitRot);
         if !self.dirty.contains(sector) {
-            let rotten = self.platter_sector(sector).to_vec();
-            put(&mut self.current, sector, &rotten);
-        } else if let Some(spoilt) = self.truth.get_mut(&sector) {
+            let rotted = self.durable_sector(sector).to_vec();
+            put_sector(&mut self.current, sector, &rotted);
+        } else if let Some(corrupt) = self.corrupted.get_mut(&sector) {
             // The page cache has a copy of its own, as it was meant.
             let start = sector * SECTOR_BYTES;
             let end = (start + SECTOR_BYTES).min(self.current.len());
-            spoilt.cached = self.current[start.min(end)..end].to_vec();
+            corrupt.correct_cached = self.current[start.min(end)..end].to_vec();
         }
     }
 
     /// Notes that a sector of the platter is not what it should be.
-    fn spoil(&mut self, sector: usize, truth: Vec<u8>, how: Spoiling) {
-        let spoilt = Spoilt {
-            cached: truth.clone(),
-            truth,
-            how,
+    fn mark_corrupted(&mut self, sector: usize, correct_durable: Vec<u8>, cause: CorruptionCause) {
+        let corrupt = CorruptSector {
+            correct_cached: correct_durable.clone(),
+            correct_durable,
+            cause,
         };
-        self.truth.entry(sector).or_insert(spoilt);
+        self.corrupted.entry(sector).or_insert(corrupt);
     }
 
-    fn platter_sector(&self, sector: usize) -> &[u8] {
+    fn durable_sector(&self, sector: usize) -> &[u8] {
         let start = sector * SECTOR_BYTES;
         let end = (start + SECTOR_BYTES).min(self.durable.len());
         &self.durable[start..end]
@@ -196,8 +199,8 @@ impl Content {
             self.grow(end);
         }
         self.current[offset..end].copy_from_slice(bytes);
-        self.note_written(offset, end);
-        self.mark(offset, end);
+        self.update_correct_cached(offset, end);
+        self.mark_dirty(offset, end);
     }
 
     pub(super) fn set_length(&mut self, length: usize) {
@@ -213,11 +216,11 @@ impl Content {
     fn grow(&mut self, length: usize) {
         let old_length = self.current.len();
         self.current.resize(length, 0);
-        self.note_written(old_length, length);
-        self.mark(old_length, length.min(self.durable.len()));
+        self.update_correct_cached(old_length, length);
+        self.mark_dirty(old_length, length.min(self.durable.len()));
     }
 
-    fn mark(&mut self, start: usize, end: usize) {
+    fn mark_dirty(&mut self, start: usize, end: usize) {
         if start < end {
             self.dirty
                 .insert(start / SECTOR_BYTES, end.div_ceil(SECTOR_BYTES));
@@ -225,7 +228,7 @@ impl Content {
     }
 
     /// A sync that promises everything and loses, or misdirects, one of the sectors. `false` when there was none.
-    pub(super) fn sync_astray(&mut self, stream: &mut Stream, astray: Astray) -> bool {
+    pub(super) fn sync_with_fault(&mut self, stream: &mut Stream, fault: WriteFault) -> bool {
         let dirty: Vec<_> = self.dirty.iter().collect();
         if dirty.is_empty() {
             self.sync();
@@ -233,26 +236,26 @@ impl Content {
         }
         let sector = *stream.pick(&dirty);
         self.durable.resize(self.current.len(), 0);
-        let before = self.platter_sector(sector).to_vec();
+        let before = self.durable_sector(sector).to_vec();
         let others = self.sectors_in_use();
         self.sync();
-        let meant = self.platter_sector(sector).to_vec();
-        if meant == before {
+        let intended = self.durable_sector(sector).to_vec();
+        if intended == before {
             return false;
         }
-        let at = Spoiling::Astray(self.syncs);
-        put(&mut self.durable, sector, &before);
-        if astray == Astray::Misdirected {
+        let cause = CorruptionCause::WriteFault(self.syncs);
+        put_sector(&mut self.durable, sector, &before);
+        if fault == WriteFault::Misdirected {
             let others: Vec<_> = others.into_iter().filter(|&it| it != sector).collect();
             if let Some(&other) = (!others.is_empty()).then(|| stream.pick(&others)) {
-                let truth = self.platter_sector(other).to_vec();
-                put(&mut self.durable, other, &meant);
-                if self.platter_sector(other) != truth {
-                    self.spoil(other, truth, at);
+                let original = self.durable_sector(other).to_vec();
+                put_sector(&mut self.durable, other, &intended);
+                if self.durable_sector(other) != original {
+                    self.mark_corrupted(other, original, cause);
                 }
             }
         }
-        self.spoil(sector, meant, at);
+        self.mark_corrupted(sector, intended, cause);
         true
     }
 
@@ -270,46 +273,51 @@ impl Content {
     }
 
     /// A sync that did not work: some sectors reached the platter, and the page cache takes all for clean.
-    pub(super) fn sync_partly(&mut self, stream: &mut Stream, forget: bool) {
+    pub(super) fn sync_partly(&mut self, stream: &mut Stream, mark_clean: bool) {
         if stream.chance(500_000) {
             self.durable.resize(self.current.len(), 0);
         }
-        let survival = Survival::draw(stream, self.dirty.len());
+        let survival = Survival::sample(stream, self.dirty.len());
         for (position, sector) in (0..).zip(self.dirty.clone().iter()) {
             if survival.keeps(stream, position) {
                 self.write_back(sector, SECTOR_BYTES);
             }
         }
-        if forget {
+        if mark_clean {
             self.dirty.clear();
         }
     }
 
     /// These bytes of the page cache were written: they are as they were meant, whatever lies beside them.
-    fn note_written(&mut self, start: usize, end: usize) {
+    fn update_correct_cached(&mut self, start: usize, end: usize) {
         let sectors = start / SECTOR_BYTES..end.div_ceil(SECTOR_BYTES);
-        for (sector, spoilt) in self.truth.range_mut(sectors) {
+        for (sector, corrupt) in self.corrupted.range_mut(sectors) {
             let begin = sector * SECTOR_BYTES;
             let (from, to) = (start.max(begin), end.min(begin + SECTOR_BYTES));
-            if spoilt.cached.len() < to - begin {
-                spoilt.cached.resize(to - begin, 0);
+            if corrupt.correct_cached.len() < to - begin {
+                corrupt.correct_cached.resize(to - begin, 0);
             }
-            spoilt.cached[from - begin..to - begin].copy_from_slice(&self.current[from..to]);
+            corrupt.correct_cached[from - begin..to - begin]
+                .copy_from_slice(&self.current[from..to]);
         }
     }
 
     /// A sector that was spoilt is written to the platter again.
-    fn correct(&mut self, sector: usize, start: usize, end: usize) {
-        let Some(spoilt) = self.truth.get_mut(&sector) else {
+    fn update_correct_durable(&mut self, sector: usize, start: usize, end: usize) {
+        let Some(corrupt) = self.corrupted.get_mut(&sector) else {
             return;
         };
         let length = end - start;
-        spoilt.cached.resize(spoilt.cached.len().max(length), 0);
-        spoilt.truth.resize(spoilt.truth.len().max(length), 0);
-        spoilt.truth[..length].copy_from_slice(&spoilt.cached[..length]);
-        let is_good = spoilt.truth[..length] == self.current[start..end];
-        if is_good || spoilt.how == Spoiling::Torn {
-            self.truth.remove(&sector);
+        corrupt
+            .correct_cached
+            .resize(corrupt.correct_cached.len().max(length), 0);
+        corrupt
+            .correct_durable
+            .resize(corrupt.correct_durable.len().max(length), 0);
+        corrupt.correct_durable[..length].copy_from_slice(&corrupt.correct_cached[..length]);
+        let is_correct = corrupt.correct_durable[..length] == self.current[start..end];
+        if is_correct || corrupt.cause == CorruptionCause::Torn {
+            self.corrupted.remove(&sector);
         }
     }
 
@@ -320,7 +328,7 @@ impl Content {
             .min(self.current.len())
             .min(self.durable.len());
         if start < end {
-            self.correct(sector, start, end);
+            self.update_correct_durable(sector, start, end);
             self.durable[start..end].copy_from_slice(&self.current[start..end]);
         }
     }
@@ -342,13 +350,13 @@ impl Content {
     /// The power goes; of what does not survive, this many sectors in a million survive in part. Returns how many did.
     pub(super) fn lose_power(&mut self, stream: &mut Stream, torn_ppm: u32) -> u64 {
         // What cannot be noticed need not be: that write is made good.
-        let last = if self.is_log { self.syncs } else { u64::MAX };
-        let (unnoticed, noticed) = std::mem::take(&mut self.truth)
+        let last = if self.is_wal { self.syncs } else { u64::MAX };
+        let (undetectable, detectable) = std::mem::take(&mut self.corrupted)
             .into_iter()
-            .partition(|(_, spoilt)| spoilt.how == Spoiling::Astray(last));
-        self.truth = unnoticed;
+            .partition(|(_, corrupt)| corrupt.cause == CorruptionCause::WriteFault(last));
+        self.corrupted = undetectable;
         self.repair();
-        self.truth = noticed;
+        self.corrupted = detectable;
         if self.dirty.is_empty() && self.current.len() == self.durable.len() {
             // What a failed sync left behind is forgotten here, too.
             self.current.copy_from_slice(&self.durable);
@@ -358,7 +366,7 @@ impl Content {
         if stream.chance(500_000) {
             self.durable.resize(self.current.len(), 0);
         }
-        let survival = Survival::draw(stream, self.dirty.len());
+        let survival = Survival::sample(stream, self.dirty.len());
         for (position, sector) in (0..).zip(std::mem::take(&mut self.dirty).iter()) {
             if survival.keeps(stream, position) {
                 self.write_back(sector, SECTOR_BYTES);
@@ -368,22 +376,22 @@ impl Content {
                 // It is torn where it has changed: anywhere else it would be whole.
                 let first = changed.start as u64 + 1;
                 let kept = stream.between(first, changed.end as u64 - 1) as usize;
-                let before = self.platter_sector(sector).to_vec();
+                let before = self.durable_sector(sector).to_vec();
                 self.write_back(sector, kept);
-                self.spoil(sector, before, Spoiling::Torn);
+                self.mark_corrupted(sector, before, CorruptionCause::Torn);
                 torn += 1;
             }
         }
         self.current.clone_from(&self.durable);
-        for spoilt in self.truth.values_mut() {
-            spoilt.cached.clone_from(&spoilt.truth);
+        for corrupt in self.corrupted.values_mut() {
+            corrupt.correct_cached.clone_from(&corrupt.correct_durable);
         }
         torn
     }
 }
 
 /// Puts a sector's bytes in their place, as far as the file reaches there.
-fn put(file: &mut [u8], sector: usize, bytes: &[u8]) {
+fn put_sector(file: &mut [u8], sector: usize, bytes: &[u8]) {
     let start = sector * SECTOR_BYTES;
     let end = (start + bytes.len()).min(file.len());
     if start < end {

@@ -20,7 +20,7 @@
 //! the platter should hold: the oracles judge by it, and [`SimDisk::repair`] makes it so.
 
 mod content;
-mod names;
+mod directories;
 mod sectors;
 #[cfg(test)]
 mod tests;
@@ -31,8 +31,8 @@ use std::rc::Rc;
 use bytes::Bytes;
 use quorate_core::disk::{self, Disk, DiskError, DiskErrorKind, DiskFile};
 
-use self::content::{Astray, Content};
-use self::names::{Inode, Tree};
+use self::content::{Content, WriteFault};
+use self::directories::{Inode, Tree};
 use crate::random::Stream;
 
 pub use content::SECTOR_BYTES;
@@ -40,26 +40,26 @@ pub use content::SECTOR_BYTES;
 /// A machine's disk; clones are handles of the same disk.
 #[derive(Clone, Debug)]
 pub struct SimDisk {
-    platter: Rc<RefCell<Platter>>,
+    state: Rc<RefCell<DiskState>>,
     /// The process that this handle belongs to; handles of dead processes do nothing.
     process: u64,
 }
 
 #[derive(Debug)]
-struct Platter {
+struct DiskState {
     tree: Tree,
     stream: Stream,
     faults: DiskFaults,
     /// The living process.
     process: u64,
     /// Operations until the power goes.
-    fuse: Option<u64>,
+    crash_point: Option<u64>,
     /// Whether the fuse has blown; nothing works until the power loss is carried out.
-    dark: bool,
+    is_powered_off: bool,
     /// Whether the next sync fails.
     fail_sync: bool,
     /// How the next sync goes astray.
-    astray: Option<Astray>,
+    write_fault: Option<WriteFault>,
     counts: DiskCounts,
 }
 
@@ -111,7 +111,7 @@ impl DiskCounts {
 }
 
 /// Files whose paths begin so are logs, which are only ever appended to; a new log is made under another name.
-const LOG_DIRECTORY: &str = "member/wal";
+const WAL_DIRECTORY: &str = "member/wal";
 
 /// An open file of a [`SimDisk`].
 #[derive(Clone, Debug)]
@@ -122,29 +122,29 @@ pub struct SimFile {
 }
 
 /// How an operation ends.
-enum Turn {
+enum OperationOutcome {
     /// It is done.
-    Whole,
+    Completes,
     /// The power goes while it is done.
-    Cut,
+    LosesPower,
 }
 
 impl SimDisk {
     /// An empty disk.
     pub fn new(stream: Stream, faults: DiskFaults) -> Self {
-        let platter = Platter {
+        let state = DiskState {
             tree: Tree::new(),
             stream,
             faults,
             process: 1,
-            fuse: None,
-            dark: false,
+            crash_point: None,
+            is_powered_off: false,
             fail_sync: false,
-            astray: None,
+            write_fault: None,
             counts: DiskCounts::default(),
         };
         Self {
-            platter: Rc::new(RefCell::new(platter)),
+            state: Rc::new(RefCell::new(state)),
             process: 1,
         }
     }
@@ -152,16 +152,16 @@ impl SimDisk {
     /// The process dies: handles that it had do nothing any more, what it wrote stays readable. Returns the handle
     /// for the next process.
     pub fn crash(&self) -> Self {
-        let mut platter = self.platter.borrow_mut();
-        platter.process += 1;
-        platter.fail_sync = false;
-        platter.astray = None;
-        platter.fuse = None;
-        platter.tree.forget_removed();
-        let process = platter.process;
-        drop(platter);
+        let mut state = self.state.borrow_mut();
+        state.process += 1;
+        state.fail_sync = false;
+        state.write_fault = None;
+        state.crash_point = None;
+        state.tree.drop_unlinked();
+        let process = state.process;
+        drop(state);
         Self {
-            platter: Rc::clone(&self.platter),
+            state: Rc::clone(&self.state),
             process,
         }
     }
@@ -169,62 +169,62 @@ impl SimDisk {
     /// The machine loses power, and its process dies with it.
     pub fn lose_power(&self) -> Self {
         {
-            let mut platter = self.platter.borrow_mut();
-            let Platter {
+            let mut state = self.state.borrow_mut();
+            let DiskState {
                 tree,
                 stream,
                 faults,
                 counts,
                 ..
-            } = &mut *platter;
+            } = &mut *state;
             counts.torn += tree.lose_power(stream, faults.torn_ppm);
-            platter.dark = false;
+            state.is_powered_off = false;
         }
         self.crash()
     }
 
     /// Lets the power go in the middle of the operation after `operations` more.
-    pub fn set_fuse(&self, operations: u64) {
-        self.platter.borrow_mut().fuse = Some(operations);
+    pub fn set_crash_point(&self, operations: u64) {
+        self.state.borrow_mut().crash_point = Some(operations);
     }
 
     /// Whether the fuse has blown: the machine is without power.
-    pub fn is_dark(&self) -> bool {
-        self.platter.borrow().dark
+    pub fn is_powered_off(&self) -> bool {
+        self.state.borrow().is_powered_off
     }
 
     /// Lets the next sync fail.
     pub fn fail_next_sync(&self) {
-        self.platter.borrow_mut().fail_sync = true;
+        self.state.borrow_mut().fail_sync = true;
     }
 
     /// Whether it has been told so, and has not done it yet.
     pub(crate) fn fails_next_sync(&self) -> bool {
-        self.platter.borrow().fail_sync
+        self.state.borrow().fail_sync
     }
 
     /// Lets a sector of the next sync get lost, although the sync succeeds.
     pub fn lose_next_write(&self) {
-        self.platter.borrow_mut().astray = Some(Astray::Lost);
+        self.state.borrow_mut().write_fault = Some(WriteFault::Lost);
     }
 
     /// Lets a sector of the next sync go to another place, although the sync succeeds.
     pub fn misdirect_next_write(&self) {
-        self.platter.borrow_mut().astray = Some(Astray::Misdirected);
+        self.state.borrow_mut().write_fault = Some(WriteFault::Misdirected);
     }
 
     /// Lets bits of a sector change that is in use, in a file whose path `concerns`. Returns which, if there is one.
-    pub fn rot(&self, concerns: impl Fn(&str) -> bool) -> Option<String> {
-        let mut platter = self.platter.borrow_mut();
-        let Platter {
+    pub fn rot(&self, matches_path: impl Fn(&str) -> bool) -> Option<String> {
+        let mut state = self.state.borrow_mut();
+        let DiskState {
             tree,
             stream,
             counts,
             ..
-        } = &mut *platter;
+        } = &mut *state;
         let mut sectors = Vec::new();
         for (path, inode) in tree.durable_files() {
-            if concerns(&path) {
+            if matches_path(&path) {
                 let content = tree.file(inode).expect("a file");
                 let found = content.sectors_to_rot();
                 sectors.extend(
@@ -245,64 +245,64 @@ impl SimDisk {
     }
 
     /// Whether something on it is not what it should be.
-    pub fn is_spoilt(&self) -> bool {
-        let platter = self.platter.borrow();
-        platter.tree.contents().any(Content::is_spoilt)
+    pub fn is_corrupted(&self) -> bool {
+        let state = self.state.borrow();
+        state.tree.contents().any(Content::is_corrupted)
     }
 
     /// Puts everything on it right again.
     pub fn repair(&self) {
-        let mut platter = self.platter.borrow_mut();
-        platter.tree.contents_mut().for_each(Content::repair);
+        let mut state = self.state.borrow_mut();
+        state.tree.contents_mut().for_each(Content::repair);
     }
 
     /// The bytes of a file as a reader sees them.
     pub fn read_file(&self, path: &str) -> Option<Bytes> {
-        let platter = self.platter.borrow();
-        let content = platter.tree.file(platter.tree.find(path)?)?;
+        let state = self.state.borrow();
+        let content = state.tree.file(state.tree.find(path)?)?;
         Some(Bytes::copy_from_slice(content.current()))
     }
 
     /// Changes how many of the sectors that a power loss takes are torn, in a million.
     pub fn set_torn(&self, ppm: u32) {
-        self.platter.borrow_mut().faults.torn_ppm = ppm;
+        self.state.borrow_mut().faults.torn_ppm = ppm;
     }
 
     /// Changes how much fits.
     pub fn set_capacity(&self, bytes: Option<u64>) {
-        self.platter.borrow_mut().faults.capacity_bytes = bytes;
+        self.state.borrow_mut().faults.capacity_bytes = bytes;
     }
 
     /// From now on nothing goes wrong with it.
     pub fn heal(&self) {
-        let mut platter = self.platter.borrow_mut();
-        platter.faults = DiskFaults::default();
-        platter.fuse = None;
-        platter.fail_sync = false;
-        platter.astray = None;
+        let mut state = self.state.borrow_mut();
+        state.faults = DiskFaults::default();
+        state.crash_point = None;
+        state.fail_sync = false;
+        state.write_fault = None;
     }
 
     /// Bytes that files take now.
     pub fn bytes_used(&self) -> u64 {
-        self.platter.borrow().tree.bytes_used() as u64
+        self.state.borrow().tree.bytes_used() as u64
     }
 
     /// A copy of what is on the platter, on a disk without faults.
-    pub fn durable_image(&self) -> Self {
-        self.durable_image_of("")
+    pub fn durable_copy(&self) -> Self {
+        self.durable_copy_of("")
     }
 
     /// The same, of the files whose paths begin so; the others are there and empty.
-    pub fn durable_image_of(&self, prefix: &str) -> Self {
-        let platter = self.platter.borrow();
-        let image = Self::new(platter.stream.clone(), DiskFaults::default());
-        image.platter.borrow_mut().tree = platter.tree.durable_only(prefix);
-        image
+    pub fn durable_copy_of(&self, prefix: &str) -> Self {
+        let state = self.state.borrow();
+        let copy = Self::new(state.stream.clone(), DiskFaults::default());
+        copy.state.borrow_mut().tree = state.tree.durable_only(prefix);
+        copy
     }
 
     /// What it has done so far.
     pub fn counts(&self) -> DiskCounts {
-        self.platter.borrow().counts
+        self.state.borrow().counts
     }
 
     fn error(operation: &'static str, path: &str, kind: DiskErrorKind, message: &str) -> DiskError {
@@ -316,8 +316,8 @@ impl SimDisk {
 
     /// Whether the handle's process lives and the machine has power.
     fn check_alive(&self, operation: &'static str, path: &str) -> Result<(), DiskError> {
-        let platter = self.platter.borrow();
-        if platter.dark || platter.process != self.process {
+        let state = self.state.borrow();
+        if state.is_powered_off || state.process != self.process {
             let message = "the machine is powered off";
             return Err(Self::error(operation, path, DiskErrorKind::Failed, message));
         }
@@ -325,36 +325,45 @@ impl SimDisk {
     }
 
     /// Begins an operation that changes something.
-    fn take_turn(&self, operation: &'static str, path: &str) -> Result<Turn, DiskError> {
+    fn begin_operation(
+        &self,
+        operation: &'static str,
+        path: &str,
+    ) -> Result<OperationOutcome, DiskError> {
         self.check_alive(operation, path)?;
-        let mut platter = self.platter.borrow_mut();
-        platter.counts.operations += 1;
-        match &mut platter.fuse {
+        let mut state = self.state.borrow_mut();
+        state.counts.operations += 1;
+        match &mut state.crash_point {
             Some(0) => {
-                platter.fuse = None;
-                platter.dark = true;
-                platter.counts.fuses_blown += 1;
-                Ok(Turn::Cut)
+                state.crash_point = None;
+                state.is_powered_off = true;
+                state.counts.fuses_blown += 1;
+                Ok(OperationOutcome::LosesPower)
             }
-            Some(left) => {
-                *left -= 1;
-                Ok(Turn::Whole)
+            Some(remaining) => {
+                *remaining -= 1;
+                Ok(OperationOutcome::Completes)
             }
-            None => Ok(Turn::Whole),
+            None => Ok(OperationOutcome::Completes),
         }
     }
 
-    fn cut(operation: &'static str, path: &str) -> DiskError {
+    fn power_loss_error(operation: &'static str, path: &str) -> DiskError {
         Self::error(operation, path, DiskErrorKind::Failed, "power was lost")
     }
 
-    fn check_room(&self, operation: &'static str, path: &str, more: u64) -> Result<(), DiskError> {
-        let mut platter = self.platter.borrow_mut();
-        let Some(capacity) = platter.faults.capacity_bytes else {
+    fn check_capacity(
+        &self,
+        operation: &'static str,
+        path: &str,
+        extra_bytes: u64,
+    ) -> Result<(), DiskError> {
+        let mut state = self.state.borrow_mut();
+        let Some(capacity) = state.faults.capacity_bytes else {
             return Ok(());
         };
-        if platter.tree.bytes_used() as u64 + more > capacity {
-            platter.counts.full += 1;
+        if state.tree.bytes_used() as u64 + extra_bytes > capacity {
+            state.counts.full += 1;
             let message = "no space left on device";
             return Err(Self::error(operation, path, DiskErrorKind::Full, message));
         }
@@ -362,22 +371,22 @@ impl SimDisk {
     }
 
     /// A change of names: when the power goes in the middle, it happened or it did not.
-    fn change_names(
+    fn change_directory(
         &self,
         operation: &'static str,
         path: &str,
         change: impl FnOnce(&mut Tree) -> Option<()>,
     ) -> Result<(), DiskError> {
-        let turn = self.take_turn(operation, path)?;
-        let mut platter = self.platter.borrow_mut();
-        let cut = matches!(turn, Turn::Cut);
-        if !cut || platter.stream.chance(500_000) {
+        let outcome = self.begin_operation(operation, path)?;
+        let mut state = self.state.borrow_mut();
+        let loses_power = matches!(outcome, OperationOutcome::LosesPower);
+        if !loses_power || state.stream.chance(500_000) {
             let message = "no such file or directory";
-            change(&mut platter.tree)
+            change(&mut state.tree)
                 .ok_or_else(|| Self::error(operation, path, DiskErrorKind::NotFound, message))?;
         }
-        if cut {
-            Err(Self::cut(operation, path))
+        if loses_power {
+            Err(Self::power_loss_error(operation, path))
         } else {
             Ok(())
         }
@@ -397,21 +406,21 @@ impl Disk for SimDisk {
 
     fn list(&self, directory: &str) -> Result<Vec<String>, DiskError> {
         self.check_alive("list", directory)?;
-        let platter = self.platter.borrow();
-        Ok(platter.tree.list(directory).unwrap_or_default())
+        let state = self.state.borrow();
+        Ok(state.tree.list(directory).unwrap_or_default())
     }
 
     fn make_directory(&mut self, directory: &str) -> Result<(), DiskError> {
-        self.change_names("mkdir", directory, |tree| tree.make_directory(directory))
+        self.change_directory("mkdir", directory, |tree| tree.make_directory(directory))
     }
 
     fn create(&mut self, path: &str, length: u64) -> Result<SimFile, DiskError> {
         self.check_alive("create", path)?;
-        self.check_room("create", path, length)?;
+        self.check_capacity("create", path, length)?;
         let mut inode = None;
-        self.change_names("create", path, |tree| {
-            let is_log = path.starts_with(LOG_DIRECTORY);
-            inode = tree.create(path, Content::zeros(length as usize, is_log));
+        self.change_directory("create", path, |tree| {
+            let is_wal = path.starts_with(WAL_DIRECTORY);
+            inode = tree.create(path, Content::zeros(length as usize, is_wal));
             inode.map(|_| ())
         })?;
         Ok(self.file(inode.expect("a change that worked"), path))
@@ -419,9 +428,9 @@ impl Disk for SimDisk {
 
     fn open(&mut self, path: &str) -> Result<SimFile, DiskError> {
         self.check_alive("open", path)?;
-        let platter = self.platter.borrow();
-        let inode = platter.tree.find(path);
-        let inode = inode.filter(|&inode| platter.tree.file(inode).is_some());
+        let state = self.state.borrow();
+        let inode = state.tree.find(path);
+        let inode = inode.filter(|&inode| state.tree.file(inode).is_some());
         let inode = inode.ok_or_else(|| {
             let message = "no such file or directory";
             Self::error("open", path, DiskErrorKind::NotFound, message)
@@ -430,15 +439,15 @@ impl Disk for SimDisk {
     }
 
     fn rename(&mut self, from: &str, to: &str) -> Result<(), DiskError> {
-        self.change_names("rename", from, |tree| tree.rename(from, to))
+        self.change_directory("rename", from, |tree| tree.rename(from, to))
     }
 
     fn remove(&mut self, path: &str) -> Result<(), DiskError> {
-        self.change_names("remove", path, |tree| tree.remove(path))
+        self.change_directory("remove", path, |tree| tree.remove(path))
     }
 
     fn sync_directory(&mut self, directory: &str) -> Result<(), DiskError> {
-        self.change_names("sync directory", directory, |tree| {
+        self.change_directory("sync directory", directory, |tree| {
             tree.sync_directory(directory)
         })
     }
@@ -446,15 +455,15 @@ impl Disk for SimDisk {
 
 impl SimFile {
     /// Does something with the content; a file that has no name any more still has one.
-    fn with<T>(&self, use_content: impl FnOnce(&mut Content, &mut Stream) -> T) -> T {
-        let mut platter = self.disk.platter.borrow_mut();
-        let Platter { tree, stream, .. } = &mut *platter;
+    fn with_content<T>(&self, use_content: impl FnOnce(&mut Content, &mut Stream) -> T) -> T {
+        let mut state = self.disk.state.borrow_mut();
+        let DiskState { tree, stream, .. } = &mut *state;
         let content = tree.file_mut(self.inode);
         use_content(content.expect("an open file keeps its content"), stream)
     }
 
-    fn cut(&self, operation: &'static str) -> DiskError {
-        SimDisk::cut(operation, &self.path)
+    fn power_loss_error(&self, operation: &'static str) -> DiskError {
+        SimDisk::power_loss_error(operation, &self.path)
     }
 }
 
@@ -463,12 +472,12 @@ impl DiskFile for SimFile {
         if self.disk.check_alive("length", &self.path).is_err() {
             return 0;
         }
-        self.with(|content, _| content.current().len() as u64)
+        self.with_content(|content, _| content.current().len() as u64)
     }
 
     fn read(&self) -> Result<Bytes, DiskError> {
         self.disk.check_alive("read", &self.path)?;
-        Ok(self.with(|content, _| Bytes::copy_from_slice(content.current())))
+        Ok(self.with_content(|content, _| Bytes::copy_from_slice(content.current())))
     }
 
     fn content(&self) -> Result<disk::Content, DiskError> {
@@ -479,23 +488,23 @@ impl DiskFile for SimFile {
         self.disk.check_alive("write", &self.path)?;
         let growth = (offset + bytes.len() as u64).saturating_sub(self.length());
         if growth > 0 {
-            self.disk.check_room("write", &self.path, growth)?;
+            self.disk.check_capacity("write", &self.path, growth)?;
         }
-        let turn = self.disk.take_turn("write", &self.path)?;
+        let outcome = self.disk.begin_operation("write", &self.path)?;
         let offset = offset as usize;
-        match turn {
-            Turn::Whole => {
-                self.with(|content, _| content.write(offset, bytes));
+        match outcome {
+            OperationOutcome::Completes => {
+                self.with_content(|content, _| content.write(offset, bytes));
                 Ok(())
             }
-            Turn::Cut => {
-                self.with(|content, stream| {
+            OperationOutcome::LosesPower => {
+                self.with_content(|content, stream| {
                     // Sectors are whole: the cut lies between two of them.
                     let cut = offset + stream.between(0, bytes.len() as u64) as usize;
                     let end = (cut / SECTOR_BYTES * SECTOR_BYTES).max(offset);
                     content.write(offset, &bytes[..end - offset]);
                 });
-                Err(self.cut("write"))
+                Err(self.power_loss_error("write"))
             }
         }
     }
@@ -504,27 +513,27 @@ impl DiskFile for SimFile {
         self.disk.check_alive("truncate", &self.path)?;
         let growth = length.saturating_sub(self.length());
         if growth > 0 {
-            self.disk.check_room("truncate", &self.path, growth)?;
+            self.disk.check_capacity("truncate", &self.path, growth)?;
         }
-        match self.disk.take_turn("truncate", &self.path)? {
-            Turn::Whole => {
-                self.with(|content, _| content.set_length(length as usize));
+        match self.disk.begin_operation("truncate", &self.path)? {
+            OperationOutcome::Completes => {
+                self.with_content(|content, _| content.set_length(length as usize));
                 Ok(())
             }
-            Turn::Cut => Err(self.cut("truncate")),
+            OperationOutcome::LosesPower => Err(self.power_loss_error("truncate")),
         }
     }
 
     fn sync(&mut self) -> Result<(), DiskError> {
-        let turn = self.disk.take_turn("sync", &self.path)?;
-        if matches!(turn, Turn::Cut) {
-            self.with(|content, stream| content.sync_partly(stream, false));
-            return Err(self.cut("sync"));
+        let outcome = self.disk.begin_operation("sync", &self.path)?;
+        if matches!(outcome, OperationOutcome::LosesPower) {
+            self.with_content(|content, stream| content.sync_partly(stream, false));
+            return Err(self.power_loss_error("sync"));
         }
-        let fails = std::mem::take(&mut self.disk.platter.borrow_mut().fail_sync);
+        let fails = std::mem::take(&mut self.disk.state.borrow_mut().fail_sync);
         if fails {
-            self.with(|content, stream| content.sync_partly(stream, true));
-            self.disk.platter.borrow_mut().counts.syncs_failed += 1;
+            self.with_content(|content, stream| content.sync_partly(stream, true));
+            self.disk.state.borrow_mut().counts.syncs_failed += 1;
             let message = "input/output error";
             return Err(SimDisk::error(
                 "sync",
@@ -533,21 +542,22 @@ impl DiskFile for SimFile {
                 message,
             ));
         }
-        let astray = self.disk.platter.borrow_mut().astray.take();
-        let Some(astray) = astray else {
-            self.with(|content, _| content.sync());
-            self.disk.platter.borrow_mut().counts.syncs += 1;
+        let write_fault = self.disk.state.borrow_mut().write_fault.take();
+        let Some(write_fault) = write_fault else {
+            self.with_content(|content, _| content.sync());
+            self.disk.state.borrow_mut().counts.syncs += 1;
             return Ok(());
         };
-        let strayed = self.with(|content, stream| content.sync_astray(stream, astray));
-        let mut platter = self.disk.platter.borrow_mut();
-        platter.counts.syncs += 1;
-        match astray {
-            Astray::Lost => platter.counts.lost += u64::from(strayed),
-            Astray::Misdirected => platter.counts.misdirected += u64::from(strayed),
+        let was_injected =
+            self.with_content(|content, stream| content.sync_with_fault(stream, write_fault));
+        let mut state = self.disk.state.borrow_mut();
+        state.counts.syncs += 1;
+        match write_fault {
+            WriteFault::Lost => state.counts.lost += u64::from(was_injected),
+            WriteFault::Misdirected => state.counts.misdirected += u64::from(was_injected),
         }
-        if !strayed {
-            platter.astray = Some(astray); // There was nothing to lose; the next sync will do.
+        if !was_injected {
+            state.write_fault = Some(write_fault); // There was nothing to lose; the next sync will do.
         }
         Ok(())
     }

@@ -2,11 +2,11 @@
 
 /// The set.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Sectors(Vec<u64>);
+pub(super) struct SectorSet(Vec<u64>);
 
 const BITS: usize = u64::BITS as usize;
 
-impl Sectors {
+impl SectorSet {
     /// Adds the sectors from `first` on, without `end`.
     pub(super) fn insert(&mut self, first: usize, end: usize) {
         if end.div_ceil(BITS) > self.0.len() {
@@ -45,12 +45,12 @@ impl Sectors {
     /// All of them, in order.
     pub(super) fn iter(&self) -> impl Iterator<Item = usize> {
         let words = self.0.iter().enumerate();
-        words.flat_map(|(place, &word)| {
-            let mut left = word;
+        words.flat_map(|(word_index, &word)| {
+            let mut remaining = word;
             std::iter::from_fn(move || {
-                let bit = (left != 0).then(|| left.trailing_zeros() as usize)?;
-                left &= left - 1;
-                Some(place * BITS + bit)
+                let bit = (remaining != 0).then(|| remaining.trailing_zeros() as usize)?;
+                remaining &= remaining - 1;
+                Some(word_index * BITS + bit)
             })
         })
     }
@@ -61,8 +61,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_set_holds_what_was_put_in_and_not_taken_out() {
-        let mut sectors = Sectors::default();
+    fn insert_and_truncate_update_the_set() {
+        let mut sectors = SectorSet::default();
         assert!(sectors.is_empty());
         sectors.insert(62, 66);
         sectors.insert(3, 4);

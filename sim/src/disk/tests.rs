@@ -21,16 +21,16 @@ fn disk_with_file(seed: u64, old: u8) -> SimDisk {
     disk
 }
 
-const LOG: &str = "member/wal/log";
+const WAL: &str = "member/wal/log";
 
 /// A disk with a durable log of 2048 bytes of 1.
-fn disk_with_log(seed: u64) -> SimDisk {
+fn disk_with_wal(seed: u64) -> SimDisk {
     let mut disk = disk(seed);
     disk.make_directory("member/wal").unwrap();
     for directory in ["", "member"] {
         disk.sync_directory(directory).unwrap();
     }
-    let mut file = disk.create(LOG, 2048).unwrap();
+    let mut file = disk.create(WAL, 2048).unwrap();
     file.write_at(0, &[1; 2048]).unwrap();
     file.sync().unwrap();
     disk.sync_directory("member/wal").unwrap();
@@ -44,7 +44,7 @@ fn content(disk: &mut SimDisk, path: &str) -> Option<Vec<u8>> {
 }
 
 #[test]
-fn what_was_synced_survives_every_power_loss() {
+fn synced_data_survives_power_loss() {
     for seed in 0..100 {
         let mut disk = disk_with_file(seed, 7).lose_power();
         assert_eq!(content(&mut disk, "f"), Some(vec![7; 2048]));
@@ -52,7 +52,7 @@ fn what_was_synced_survives_every_power_loss() {
 }
 
 #[test]
-fn each_unsynced_sector_survives_or_not_by_itself() {
+fn unsynced_sectors_survive_independently() {
     let mut outcomes = BTreeSet::new();
     for seed in 0..2000 {
         let mut disk = disk_with_file(seed, 1);
@@ -73,7 +73,7 @@ fn each_unsynced_sector_survives_or_not_by_itself() {
 }
 
 #[test]
-fn a_sector_is_torn_only_where_that_is_allowed() {
+fn sectors_are_torn_when_enabled() {
     let mut torn = 0;
     for seed in 0..200 {
         let mut disk = disk_with_file(seed, 1);
@@ -89,7 +89,7 @@ fn a_sector_is_torn_only_where_that_is_allowed() {
 }
 
 #[test]
-fn a_process_crash_keeps_what_was_written() {
+fn process_crash_keeps_unsynced_writes() {
     let mut before = disk_with_file(1, 1);
     let mut file = before.open("f").unwrap();
     file.write_at(100, &[9; 10]).unwrap();
@@ -104,7 +104,7 @@ fn a_process_crash_keeps_what_was_written() {
 }
 
 #[test]
-fn names_are_durable_only_after_the_directory_is_synced() {
+fn rename_is_durable_only_after_directory_sync() {
     let (mut kept, mut lost) = (0, 0);
     for seed in 0..100 {
         let mut disk = disk_with_file(seed, 1);
@@ -124,7 +124,7 @@ fn names_are_durable_only_after_the_directory_is_synced() {
 }
 
 #[test]
-fn a_synced_file_without_a_synced_name_can_be_gone() {
+fn synced_file_can_vanish_without_directory_sync() {
     let gone = (0..100).filter(|&seed| {
         let mut disk = disk(seed);
         disk.create("f", 8).unwrap().sync().unwrap();
@@ -134,7 +134,7 @@ fn a_synced_file_without_a_synced_name_can_be_gone() {
 }
 
 #[test]
-fn a_rename_between_directories_needs_both_synced() {
+fn cross_directory_rename_needs_both_synced() {
     let mut disk = disk(1);
     disk.make_directory("a/b").unwrap();
     disk.create("a/b/f", 8).unwrap().sync().unwrap();
@@ -143,14 +143,14 @@ fn a_rename_between_directories_needs_both_synced() {
     }
     disk.rename("a/b/f", "f").unwrap();
     disk.sync_directory("").unwrap();
-    assert_eq!(content(&mut disk.durable_image(), "f"), None);
+    assert_eq!(content(&mut disk.durable_copy(), "f"), None);
     disk.sync_directory("a/b").unwrap();
-    assert!(content(&mut disk.durable_image(), "f").is_some());
+    assert!(content(&mut disk.durable_copy(), "f").is_some());
     assert_eq!(disk.list("a/b").unwrap(), Vec::<String>::new());
 }
 
 #[test]
-fn after_a_failed_sync_the_next_succeeds_and_promises_nothing() {
+fn retried_sync_succeeds_but_can_lose_data() {
     let mut lost = 0;
     for seed in 0..50 {
         let mut disk = disk_with_file(seed, 1);
@@ -170,22 +170,22 @@ fn after_a_failed_sync_the_next_succeeds_and_promises_nothing() {
 }
 
 #[test]
-fn a_fuse_cuts_one_operation_and_all_that_follow() {
+fn crash_point_fails_its_operation_and_all_later_ones() {
     let mut disk = disk_with_file(3, 1);
-    disk.set_fuse(1);
+    disk.set_crash_point(1);
     let mut file = disk.open("f").unwrap();
     file.write_at(0, &[2; 8]).unwrap();
-    assert!(!disk.is_dark());
+    assert!(!disk.is_powered_off());
     assert!(file.write_at(0, &[3; 2048]).is_err());
-    assert!(disk.is_dark());
+    assert!(disk.is_powered_off());
     assert!(file.sync().is_err() && file.read().is_err() && disk.list("").is_err());
     let mut disk = disk.lose_power();
-    assert!(!disk.is_dark());
+    assert!(!disk.is_powered_off());
     assert_eq!(content(&mut disk, "f").unwrap().len(), 2048);
 }
 
 #[test]
-fn a_full_disk_refuses_to_allocate_but_not_to_overwrite() {
+fn full_disk_rejects_growth_but_allows_overwrites() {
     let mut disk = disk_with_file(1, 1);
     disk.set_capacity(Some(2048));
     let mut file = disk.open("f").unwrap();
@@ -199,7 +199,7 @@ fn a_full_disk_refuses_to_allocate_but_not_to_overwrite() {
 }
 
 #[test]
-fn zeros_that_hide_old_bytes_are_written_bytes() {
+fn truncate_then_extend_syncs_the_zeros() {
     for seed in 0..50 {
         let mut disk = disk_with_file(seed, 1);
         let mut file = disk.open("f").unwrap();
@@ -212,45 +212,45 @@ fn zeros_that_hide_old_bytes_are_written_bytes() {
 }
 
 #[test]
-fn the_pristine_view_shows_the_platter_and_changes_nothing() {
+fn durable_copy_holds_synced_data_and_is_independent() {
     let mut disk = disk_with_file(1, 1);
     disk.open("f").unwrap().write_at(0, &[2; 2048]).unwrap();
-    let mut image = disk.durable_image();
-    assert_eq!(content(&mut image, "f").unwrap(), [1; 2048]);
-    image.open("f").unwrap().write_at(0, &[3; 2048]).unwrap();
+    let mut copy = disk.durable_copy();
+    assert_eq!(content(&mut copy, "f").unwrap(), [1; 2048]);
+    copy.open("f").unwrap().write_at(0, &[3; 2048]).unwrap();
     assert_eq!(content(&mut disk, "f").unwrap(), [2; 2048]);
 }
 
 /// Syncs the last sector of `f` once more, as it is.
-fn sync_more(disk: &mut SimDisk) {
+fn resync_last_sector(disk: &mut SimDisk) {
     let mut file = disk.open("f").unwrap();
     file.write_at(1536, &[7; 512]).unwrap();
     file.sync().unwrap();
 }
 
 #[test]
-fn rot_stays_until_it_is_repaired_and_the_pristine_view_never_shows_it() {
+fn bit_rot_persists_until_repair_and_spares_the_durable_copy() {
     for seed in 0..50 {
         let mut disk = disk_with_file(seed, 7);
-        sync_more(&mut disk);
-        let said = disk.rot(|path| path == "f").unwrap();
-        assert!(said.starts_with("f sector "));
+        resync_last_sector(&mut disk);
+        let description = disk.rot(|path| path == "f").unwrap();
+        assert!(description.starts_with("f sector "));
         assert_eq!(disk.rot(|path| path == "g"), None);
-        let rotten = content(&mut disk, "f").unwrap();
-        assert_ne!(rotten, vec![7; 2048]);
-        assert_eq!(content(&mut disk, "f"), Some(rotten.clone()), "re-read");
-        assert_eq!(content(&mut disk.durable_image(), "f"), Some(vec![7; 2048]));
+        let rotted = content(&mut disk, "f").unwrap();
+        assert_ne!(rotted, vec![7; 2048]);
+        assert_eq!(content(&mut disk, "f"), Some(rotted.clone()), "re-read");
+        assert_eq!(content(&mut disk.durable_copy(), "f"), Some(vec![7; 2048]));
         let mut disk = disk.lose_power();
-        assert_eq!(content(&mut disk, "f"), Some(rotten), "after a power loss");
-        assert!(disk.is_spoilt());
+        assert_eq!(content(&mut disk, "f"), Some(rotted), "after a power loss");
+        assert!(disk.is_corrupted());
         disk.repair();
         assert_eq!(content(&mut disk, "f"), Some(vec![7; 2048]));
-        assert!(!disk.is_spoilt());
+        assert!(!disk.is_corrupted());
     }
 }
 
 #[test]
-fn a_write_that_went_astray_shows_after_a_power_loss() {
+fn lost_or_misdirected_write_shows_after_power_loss() {
     let mut outcomes = BTreeSet::new();
     for seed in 0..100 {
         let mut disk = disk_with_file(seed, 1);
@@ -262,7 +262,7 @@ fn a_write_that_went_astray_shows_after_a_power_loss() {
         }
         file.write_at(0, &[2; 512]).unwrap();
         file.sync().unwrap();
-        assert_eq!(content(&mut disk.durable_image(), "f").unwrap()[0], 2);
+        assert_eq!(content(&mut disk.durable_copy(), "f").unwrap()[0], 2);
         file.write_at(1024, &[3; 512]).unwrap();
         file.sync().unwrap();
         assert_eq!(content(&mut disk, "f").unwrap()[0], 2, "the page cache");
@@ -283,22 +283,22 @@ fn a_write_that_went_astray_shows_after_a_power_loss() {
 }
 
 #[test]
-fn what_the_last_sync_of_a_log_wrote_is_neither_lost_nor_rots() {
-    let mut disk = disk_with_log(1);
-    assert_eq!(disk.rot(|path| path == LOG), None);
+fn last_wal_sync_is_exempt_from_corruption() {
+    let mut disk = disk_with_wal(1);
+    assert_eq!(disk.rot(|path| path == WAL), None);
     disk.lose_next_write();
-    let mut file = disk.open(LOG).unwrap();
+    let mut file = disk.open(WAL).unwrap();
     file.write_at(0, &[2; 512]).unwrap();
     file.sync().unwrap();
     assert_eq!(disk.counts().lost, 1);
-    assert!(disk.rot(|path| path == LOG).is_some());
+    assert!(disk.rot(|path| path == WAL).is_some());
     disk.repair();
     let mut disk = disk.lose_power();
-    assert_eq!(content(&mut disk, LOG).unwrap()[0], 2);
+    assert_eq!(content(&mut disk, WAL).unwrap()[0], 2);
 }
 
 #[test]
-fn what_the_last_sync_of_another_file_lost_is_missing() {
+fn last_sync_of_other_files_can_lose_a_write() {
     let mut disk = disk_with_file(1, 1);
     disk.lose_next_write();
     let mut file = disk.open("f").unwrap();
@@ -306,23 +306,23 @@ fn what_the_last_sync_of_another_file_lost_is_missing() {
     file.sync().unwrap();
     let mut disk = disk.lose_power();
     assert_eq!(content(&mut disk, "f").unwrap()[0], 1);
-    assert!(disk.is_spoilt());
+    assert!(disk.is_corrupted());
 }
 
 #[test]
-fn what_is_written_beside_rot_does_not_make_it_good() {
+fn partial_overwrite_does_not_clear_bit_rot() {
     let mut disk = disk_with_file(5, 7);
-    sync_more(&mut disk);
+    resync_last_sector(&mut disk);
     disk.rot(|path| path == "f").unwrap();
-    let rotten = content(&mut disk, "f").unwrap();
-    let place = rotten.iter().position(|byte| *byte != 7).unwrap();
-    let beside = place / SECTOR_BYTES * SECTOR_BYTES + (place + 100) % SECTOR_BYTES;
+    let rotted = content(&mut disk, "f").unwrap();
+    let offset = rotted.iter().position(|byte| *byte != 7).unwrap();
+    let nearby = offset / SECTOR_BYTES * SECTOR_BYTES + (offset + 100) % SECTOR_BYTES;
     let mut file = disk.open("f").unwrap();
-    file.write_at(beside as u64, &[9]).unwrap();
+    file.write_at(nearby as u64, &[9]).unwrap();
     file.sync().unwrap();
-    assert!(disk.is_spoilt());
+    assert!(disk.is_corrupted());
     disk.repair();
     let mut repaired = vec![7; 2048];
-    repaired[beside] = 9;
+    repaired[nearby] = 9;
     assert_eq!(content(&mut disk, "f"), Some(repaired));
 }

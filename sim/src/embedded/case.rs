@@ -9,12 +9,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
 
-use crate::decisions::{CHANCES, Chance};
+use crate::decisions::{RandomSources, SOURCES};
 
 /// What of a cluster can be plain.
-pub(super) const PLAIN: [&str; 2] = ["network", "disks"];
-const FAULTS: &str = "faults";
-const PLAINLY: &str = "plain";
+pub(super) const FIXABLE_SOURCES: [&str; 2] = ["network", "disks"];
+const FAULTS_KEY: &str = "faults";
+const PLAIN_KEY: &str = "plain";
 
 /// What a run is made of.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,9 +23,9 @@ pub(super) struct Case {
     /// The drawn faults that strike, by their numbers; all of them where this is not said.
     pub(super) faults: Option<BTreeSet<u64>>,
     /// What is left to chance.
-    pub(super) chance: Chance,
+    pub(super) random_sources: RandomSources,
     /// Numbers that the test draws, by their names, where they are not as the seed says.
-    pub(super) draws: BTreeMap<String, u64>,
+    pub(super) parameters: BTreeMap<String, u64>,
 }
 
 impl From<u64> for Case {
@@ -33,16 +33,16 @@ impl From<u64> for Case {
         Self {
             seed,
             faults: None,
-            chance: Chance::ALL,
-            draws: BTreeMap::new(),
+            random_sources: RandomSources::ALL,
+            parameters: BTreeMap::new(),
         }
     }
 }
 
 /// Whether a number of a test can have this name in the text of a case.
-pub(super) fn is_name(name: &str) -> bool {
-    let is_word = |letter: char| letter.is_ascii_alphanumeric() || "_-.".contains(letter);
-    !name.is_empty() && name.chars().all(is_word) && name != FAULTS && name != PLAINLY
+pub(super) fn is_valid_name(name: &str) -> bool {
+    let is_word = |character: char| character.is_ascii_alphanumeric() || "_-.".contains(character);
+    !name.is_empty() && name.chars().all(is_word) && name != FAULTS_KEY && name != PLAIN_KEY
 }
 
 impl fmt::Display for Case {
@@ -54,15 +54,18 @@ impl fmt::Display for Case {
                 true => "none".to_owned(),
                 false => numbers.join("+"),
             };
-            write!(f, ",{FAULTS}={numbers}")?;
+            write!(f, ",{FAULTS_KEY}={numbers}")?;
         }
-        let left: Vec<_> = self.chance.names().collect();
-        let plain: Vec<_> = PLAIN.into_iter().filter(|it| !left.contains(it)).collect();
+        let random: Vec<_> = self.random_sources.names().collect();
+        let plain: Vec<_> = FIXABLE_SOURCES
+            .into_iter()
+            .filter(|it| !random.contains(it))
+            .collect();
         if !plain.is_empty() {
-            write!(f, ",{PLAINLY}={}", plain.join("+"))?;
+            write!(f, ",{PLAIN_KEY}={}", plain.join("+"))?;
         }
-        let mut draws = self.draws.iter();
-        draws.try_for_each(|(name, value)| write!(f, ",{name}={value}"))
+        let mut parameters = self.parameters.iter();
+        parameters.try_for_each(|(name, value)| write!(f, ",{name}={value}"))
     }
 }
 
@@ -77,33 +80,35 @@ impl FromStr for Case {
             .map_err(|_| format!("{seed:?} is not a valid seed: expected a number"))?;
         let mut case = Self::from(seed);
         for part in parts {
-            let wrong = |why: &str| format!("{part:?} {why}");
+            let invalid = |reason: &str| format!("{part:?} {reason}");
             let (name, value) = part
                 .split_once('=')
-                .ok_or_else(|| wrong("has no value: expected NAME=VALUE"))?;
+                .ok_or_else(|| invalid("has no value: expected NAME=VALUE"))?;
             match name {
-                FAULTS if value == "none" => case.faults = Some(BTreeSet::new()),
-                FAULTS => {
+                FAULTS_KEY if value == "none" => case.faults = Some(BTreeSet::new()),
+                FAULTS_KEY => {
                     let numbers = value.split('+').map(str::parse);
                     let numbers: Result<_, _> = numbers.collect();
                     let expected = "is invalid: expected fault numbers such as 3+9, or none";
-                    case.faults = Some(numbers.map_err(|_| wrong(expected))?);
+                    case.faults = Some(numbers.map_err(|_| invalid(expected))?);
                 }
-                PLAINLY => {
+                PLAIN_KEY => {
                     for name in value.split('+') {
-                        if !PLAIN.contains(&name) || !CHANCES.iter().any(|(it, _)| *it == name) {
-                            return Err(wrong(
+                        if !FIXABLE_SOURCES.contains(&name)
+                            || !SOURCES.iter().any(|(it, _)| *it == name)
+                        {
+                            return Err(invalid(
                                 "is invalid: expected network, disks or network+disks",
                             ));
                         }
-                        case.chance = case.chance.without(name);
+                        case.random_sources = case.random_sources.without(name);
                     }
                 }
                 _ => {
                     let value = value
                         .parse()
-                        .map_err(|_| wrong("is invalid: expected a number"))?;
-                    case.draws.insert(name.to_owned(), value);
+                        .map_err(|_| invalid("is invalid: expected a number"))?;
+                    case.parameters.insert(name.to_owned(), value);
                 }
             }
         }
@@ -116,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_case_is_read_as_it_was_written() {
+    fn case_round_trips_through_text() {
         for text in [
             "7",
             "0,faults=none",
@@ -128,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_case_is_refused_with_the_part_that_is_wrong() {
+    fn parse_error_names_the_invalid_part() {
         for (text, part) in [
             ("", "\"\" is not a valid seed"),
             ("x", "\"x\" is not a valid seed"),

@@ -8,21 +8,21 @@ use std::time::{Duration, Instant};
 
 use super::case::Case;
 use super::report::{Report, command};
-use super::shrink::{Failing, Shrinker};
-use super::trial::{self, TakesTooLong};
-use super::{Cluster, Options, asked};
-use crate::effort;
+use super::shrink::{FailingRun, Shrinker};
+use super::trial::{self, EventLimitExceeded};
+use super::{Cluster, Options, environment};
+use crate::budget;
 use crate::record::{Record, record};
 use crate::run::{ASSERTED, Failure, Panic, catch_panics};
 
 /// Smaller cases are looked for with as many events as one core simulates in this time.
-const SHRINKS_FOR: Duration = Duration::from_secs(30);
+const SHRINK_BUDGET: Duration = Duration::from_secs(30);
 /// And with so many runs, since a test may take longer than its cluster.
-const RUNS_MAX: u64 = 2_000;
+const SHRINK_RUNS_MAX: u64 = 2_000;
 /// A new cluster has a leader long before that.
-const BEGINS_WITHIN: Duration = Duration::from_secs(60);
+const ELECTION_DEADLINE: Duration = Duration::from_secs(60);
 /// How often progress is shown.
-const PROGRESS_EVERY: Duration = Duration::from_secs(5);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Runs a test with a new cluster, which has a leader, for each seed. The first seed with which it panics makes the check panic likewise, after
 /// it has left a page of the run, has looked for the smallest case that fails so, and has printed the command that repeats
@@ -49,13 +49,13 @@ const PROGRESS_EVERY: Duration = Duration::from_secs(5);
 ///
 /// `QUORATE_SEEDS=0..10000` in the environment runs other seeds than those that the test names.
 pub fn check(name: &str, seeds: impl IntoIterator<Item = u64>, test: impl Fn(&mut Cluster)) {
-    check_seeds(name, seeds, |seed| test(&mut begun(seed)));
+    check_seeds(name, seeds, |seed| test(&mut cluster_with_leader(seed)));
 }
 
 /// A cluster that has a leader.
-fn begun(seed: u64) -> Cluster {
+fn cluster_with_leader(seed: u64) -> Cluster {
     let mut cluster = Cluster::new(seed, Options::default());
-    cluster.run_until(BEGINS_WITHIN, |cluster| cluster.leader().is_some());
+    cluster.run_until(ELECTION_DEADLINE, |cluster| cluster.leader().is_some());
     cluster
 }
 
@@ -63,22 +63,22 @@ fn begun(seed: u64) -> Cluster {
 pub fn check_seeds(name: &str, seeds: impl IntoIterator<Item = u64>, test: impl Fn(u64)) {
     catch_panics();
     let test = Test { name, run: &test };
-    if let Some(case) = asked::case(name) {
+    if let Some(case) = environment::case(name) {
         return test.check_case(case);
     }
     let run = |seeds: &mut dyn Iterator<Item = u64>| {
-        let mut shown = Instant::now();
-        for (held, seed) in seeds.enumerate() {
-            if shown.elapsed() >= PROGRESS_EVERY {
-                shown = Instant::now();
-                eprintln!("{name}: {held} seeds passed");
+        let mut last_progress = Instant::now();
+        for (passed, seed) in seeds.enumerate() {
+            if last_progress.elapsed() >= PROGRESS_INTERVAL {
+                last_progress = Instant::now();
+                eprintln!("{name}: {passed} seeds passed");
             }
             if let Some((failing, payload)) = test.try_case(Case::from(seed)) {
                 test.report(&failing, |failing| test.shrink(failing), payload);
             }
         }
     };
-    match asked::seeds() {
+    match environment::seeds() {
         Some(mut seeds) => run(&mut seeds),
         None => run(&mut seeds.into_iter()),
     }
@@ -91,7 +91,7 @@ pub fn check_seeds(name: &str, seeds: impl IntoIterator<Item = u64>, test: impl 
 /// As the test does, and if there is no such case.
 pub fn check_case(name: &str, case: &str, test: impl Fn(&mut Cluster)) {
     catch_panics();
-    let run = |seed| test(&mut begun(seed));
+    let run = |seed| test(&mut cluster_with_leader(seed));
     let case = case.parse();
     let case = case.unwrap_or_else(|error| panic!("invalid case for {name}: {error}"));
     Test { name, run: &run }.check_case(case);
@@ -107,54 +107,56 @@ struct Test<'t> {
 impl Test<'_> {
     fn check_case(&self, case: Case) {
         if let Some((failing, payload)) = self.try_case(case) {
-            self.report(&failing, Failing::clone, payload);
+            self.report(&failing, FailingRun::clone, payload);
         }
     }
 
     /// Runs a case as any test runs. Nothing if it holds.
-    fn try_case(&self, case: Case) -> Option<(Failing, Payload)> {
-        let (result, seen) = trial::run(&case, u64::MAX, false, || (self.run)(case.seed));
-        let Panic { said, payload } = result.err()?;
-        let failure = failure(said, &payload);
-        let failing = Failing {
+    fn try_case(&self, case: Case) -> Option<(FailingRun, Payload)> {
+        let (result, stats) = trial::run(&case, u64::MAX, false, || (self.run)(case.seed));
+        let Panic { message, payload } = result.err()?;
+        let failure = failure(message, &payload);
+        let failing = FailingRun {
             case,
-            seen,
+            stats,
             failure,
         };
         Some((failing, payload))
     }
 
     /// Runs a case without a word. `None` if it holds, or goes on for too long.
-    fn fails(&self, case: &Case, events_max: u64) -> Option<Failing> {
-        let (result, seen) = trial::run(case, events_max, true, || (self.run)(case.seed));
-        let panic = result.err().filter(|it| !it.payload.is::<TakesTooLong>())?;
-        Some(Failing {
+    fn run_quietly(&self, case: &Case, events_max: u64) -> Option<FailingRun> {
+        let (result, stats) = trial::run(case, events_max, true, || (self.run)(case.seed));
+        let panic = result
+            .err()
+            .filter(|it| !it.payload.is::<EventLimitExceeded>())?;
+        Some(FailingRun {
             case: case.clone(),
-            seen,
-            failure: failure(panic.said, &panic.payload),
+            stats,
+            failure: failure(panic.message, &panic.payload),
         })
     }
 
-    fn record(&self, failing: &Failing) -> Option<(Failing, Record)> {
-        let (again, mut record) = record(|| self.fails(&failing.case, u64::MAX));
-        let again = again.filter(|it| it.failure.is_like(&failing.failure))?;
-        record.fail(ASSERTED, &again.failure.message);
-        Some((again, record))
+    fn record(&self, failing: &FailingRun) -> Option<(FailingRun, Record)> {
+        let (rerun, mut record) = record(|| self.run_quietly(&failing.case, u64::MAX));
+        let rerun = rerun.filter(|it| it.failure.is_equivalent(&failing.failure))?;
+        record.fail(ASSERTED, &rerun.failure.message);
+        Some((rerun, record))
     }
 
-    fn shrink(&self, failing: &Failing) -> Failing {
-        let end = effort::spent().saturating_add(effort::worth(SHRINKS_FOR));
-        let (runs, shown) = (Cell::new(0), Cell::new(Instant::now()));
+    fn shrink(&self, failing: &FailingRun) -> FailingRun {
+        let end = budget::spent().saturating_add(budget::events_in(SHRINK_BUDGET));
+        let (runs, last_progress) = (Cell::new(0), Cell::new(Instant::now()));
         let shrinker = Shrinker {
             run: &|case, events_max| {
                 runs.set(runs.get() + 1);
-                self.fails(case, events_max)
+                self.run_quietly(case, events_max)
             },
-            is_over: &|| effort::spent() >= end || runs.get() >= RUNS_MAX,
+            is_exhausted: &|| budget::spent() >= end || runs.get() >= SHRINK_RUNS_MAX,
             // Who does not want to wait has the smallest run so far.
-            tell: &|failing| {
-                if shown.get().elapsed() >= PROGRESS_EVERY {
-                    shown.set(Instant::now());
+            on_progress: &|failing| {
+                if last_progress.get().elapsed() >= PROGRESS_INTERVAL {
+                    last_progress.set(Instant::now());
                     let command = command(Some(self.name), &failing.case);
                     let _ = writeln!(io::stderr(), "Smallest failing run so far: {command}");
                 }
@@ -164,7 +166,12 @@ impl Test<'_> {
     }
 
     /// Leaves a page at once, and a better one when a smaller case was found; then panics as the test did.
-    fn report(&self, first: &Failing, smaller: impl FnOnce(&Failing) -> Failing, payload: Payload) {
+    fn report(
+        &self,
+        first: &FailingRun,
+        minimize: impl FnOnce(&FailingRun) -> FailingRun,
+        payload: Payload,
+    ) {
         let name = self.name;
         let Some((_, record)) = self.record(first) else {
             eprintln!(
@@ -175,34 +182,37 @@ impl Test<'_> {
             );
             resume_unwind(payload);
         };
-        let report = |small, record| Report {
+        let report = |minimized, record| Report {
             name: Some(name),
             first,
-            small,
+            minimized,
             record,
         };
-        match report(first, &record).leave() {
+        match report(first, &record).write_files() {
             // Tests are silent until they have ended, and that may take a while.
-            Ok(page) => {
-                let page = page.display();
+            Ok(path) => {
+                let path = path.display();
                 let seed = first.case.seed;
                 let _ = writeln!(
                     io::stderr(),
-                    "{name} failed with seed {seed}. HTML report: {page}"
+                    "{name} failed with seed {seed}. HTML report: {path}"
                 );
             }
             Err(error) => eprintln!("cannot write the HTML report: {error}"),
         }
-        let small = smaller(first);
-        match self.record(&small) {
-            Some((small, record)) => {
-                let report = report(&small, &record);
+        let minimized = minimize(first);
+        match self.record(&minimized) {
+            Some((minimized, record)) => {
+                let report = report(&minimized, &record);
                 eprintln!("\n{}", report.text());
-                match report.leave() {
-                    Ok(page) => eprintln!("HTML report: {}", page.display()),
+                match report.write_files() {
+                    Ok(path) => eprintln!("HTML report: {}", path.display()),
                     Err(error) => eprintln!("cannot write the HTML report: {error}"),
                 }
-                eprintln!("To reproduce, run:\n{}", command(Some(name), &small.case));
+                eprintln!(
+                    "To reproduce, run:\n{}",
+                    command(Some(name), &minimized.case)
+                );
             }
             None => eprintln!("To reproduce, run:\n{}", command(Some(name), &first.case)),
         }
@@ -211,7 +221,7 @@ impl Test<'_> {
 }
 
 /// What a panic said, even if another hook listened.
-fn failure(said: String, payload: &Payload) -> Failure {
+fn failure(message: String, payload: &Payload) -> Failure {
     let text = || {
         let owned = payload.downcast_ref::<String>().cloned();
         owned.or_else(|| {
@@ -222,9 +232,9 @@ fn failure(said: String, payload: &Payload) -> Failure {
     };
     Failure {
         checker: ASSERTED.to_owned(),
-        message: match said.is_empty() {
+        message: match message.is_empty() {
             true => text().unwrap_or_default(),
-            false => said,
+            false => message,
         },
     }
 }

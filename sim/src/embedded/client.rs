@@ -20,11 +20,11 @@ use quorate_proto::etcdserverpb::request_op::Request as Operation;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::mvccpb::{Event, KeyValue};
 
-use super::{Answer, Ask, Outcome, State};
-use crate::record::{Place, What};
+use super::{CallResult, ClientRequest, Outcome, State};
+use crate::record::{EventKind, EventLocation};
 
 /// After every member was asked in vain.
-const RETRY_PAUSE: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Why a call has no answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -67,13 +67,13 @@ struct Call {
 }
 
 impl Future for Call {
-    type Output = Answer;
+    type Output = CallResult;
 
-    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Answer> {
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<CallResult> {
         let mut state = self.state.borrow_mut();
         let slot = state.calls.get_mut(&self.slot).expect("it is open");
-        match slot.answer.clone() {
-            Some(answer) => Poll::Ready(answer),
+        match slot.result.clone() {
+            Some(result) => Poll::Ready(result),
             None => {
                 slot.waker = Some(context.waker().clone());
                 Poll::Pending
@@ -92,8 +92,8 @@ impl Client {
     pub(super) fn new(state: Rc<RefCell<State>>) -> Self {
         let (number, members) = {
             let mut state = state.borrow_mut();
-            state.clients_made += 1;
-            (state.clients_made as usize, state.members.len())
+            state.client_count += 1;
+            (state.client_count as usize, state.members.len())
         };
         Self {
             state,
@@ -102,42 +102,47 @@ impl Client {
         }
     }
 
-    fn ask(&self, ask: Ask) -> Call {
+    fn send(&self, request: ClientRequest) -> Call {
         let state = Rc::clone(&self.state);
-        let slot = state.borrow_mut().ask(self.number, self.member.get(), ask);
+        let slot = state
+            .borrow_mut()
+            .begin_call(self.number, self.member.get(), request);
         Call { state, slot }
     }
 
-    fn use_next(&self) {
+    fn switch_member(&self) {
         let members = self.state.borrow().members.len();
         self.member.set((self.member.get() + 1) % members);
     }
 
     /// Asks member after member. What changes nothing may be asked again after no answer came.
-    pub(super) async fn call(&self, ask: Ask, is_safe: bool) -> Answer {
+    pub(super) async fn call(&self, request: ClientRequest, is_idempotent: bool) -> CallResult {
         let members = self.state.borrow().members.len();
-        let mut last = Error::NotSent;
+        let mut last_error = Error::NotSent;
         for attempt in 0..4 * members {
-            match self.ask(ask.clone()).await {
+            match self.send(request.clone()).await {
                 Err(Error::NotSent) => {}
-                Err(Error::Unknown) if is_safe => last = Error::Unknown,
+                Err(Error::Unknown) if is_idempotent => last_error = Error::Unknown,
                 // One that was removed and has not heard of it would never answer: the next call goes elsewhere.
                 Err(Error::Unknown) => {
-                    self.use_next();
+                    self.switch_member();
                     return Err(Error::Unknown);
                 }
-                answer => return answer,
+                result => return result,
             }
-            self.use_next();
+            self.switch_member();
             if (attempt + 1) % members == 0 {
-                self.sleep(RETRY_PAUSE).await;
+                self.sleep(RETRY_DELAY).await;
             }
         }
-        Err(last)
+        Err(last_error)
     }
 
     async fn propose(&self, request: pb::InternalRaftRequest) -> Result<Response, Error> {
-        match self.call(Ask::Propose(Box::new(request)), false).await? {
+        match self
+            .call(ClientRequest::Propose(Box::new(request)), false)
+            .await?
+        {
             Outcome::Response(response) => Ok(response),
             _ => Err(Error::Unknown),
         }
@@ -158,10 +163,10 @@ impl Client {
 
     /// Writes a remark onto the page of a failing run, at this time and this client.
     pub fn note(&self, text: impl Into<String>) {
-        let place = Place::Client(self.number);
+        let location = EventLocation::Client(self.number);
         self.state
             .borrow()
-            .tell(place, || What::Remarks(text.into()));
+            .record_event(location, || EventKind::Remarks(text.into()));
     }
 
     /// Reads a key; linearizable.
@@ -175,7 +180,7 @@ impl Client {
 
     /// Reads a range; linearizable.
     pub async fn range(&self, range: pb::RangeRequest) -> Result<pb::RangeResponse, Error> {
-        match self.call(Ask::Read(range), true).await? {
+        match self.call(ClientRequest::Read(range), true).await? {
             Outcome::Range(response) => Ok(response),
             _ => Err(Error::Unknown),
         }
@@ -183,11 +188,11 @@ impl Client {
 
     /// Writes a key; gives the revision.
     pub async fn put(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Result<i64, Error> {
-        self.put_on_lease(key, value, 0).await
+        self.put_with_lease(key, value, 0).await
     }
 
     /// Writes a key that goes with a lease.
-    pub async fn put_on_lease(
+    pub async fn put_with_lease(
         &self,
         key: impl Into<Bytes>,
         value: impl Into<Bytes>,
@@ -286,8 +291,8 @@ impl Client {
 
     /// Renews a lease. Only the leader can: members are asked in turn.
     pub async fn keep_alive(&self, id: i64) -> Result<(), Error> {
-        let ask = Ask::Other(Request::LeaseRenew(LeaseId(id)));
-        match self.call(ask, true).await? {
+        let request = ClientRequest::Other(Request::LeaseRenew(LeaseId(id)));
+        match self.call(request, true).await? {
             Outcome::Response(Response::LeaseRenewed { ttl }) if ttl > 0 => Ok(()),
             _ => Err(Error::Refused(RequestError::LeaseNotFound)),
         }
@@ -308,9 +313,9 @@ impl Client {
                 start_revision: start_revision.max(1),
                 ..pb::WatchCreateRequest::default()
             },
-            at: None,
+            connection: None,
             events: VecDeque::new(),
-            number: self.state.borrow_mut().number_watch(),
+            number: self.state.borrow_mut().next_watch_number(),
         }
     }
 }
@@ -321,7 +326,7 @@ pub struct Watch {
     /// With the revision to go on from.
     request: pb::WatchCreateRequest,
     /// The member, the life of its process, and the stream.
-    at: Option<(usize, u64, StreamId)>,
+    connection: Option<(usize, u64, StreamId)>,
     events: VecDeque<Event>,
     number: usize,
 }
@@ -334,10 +339,10 @@ impl Watch {
                 return event;
             }
             let state = Rc::clone(&self.state);
-            let moved = poll_fn(|context| self.poll(context)).await;
-            if !moved {
+            let has_progress = poll_fn(|context| self.poll(context)).await;
+            if !has_progress {
                 // No member is there to watch at.
-                let slot = state.borrow_mut().wake_after(RETRY_PAUSE);
+                let slot = state.borrow_mut().wake_after(RETRY_DELAY);
                 let _ = Call { state, slot }.await;
             }
         }
@@ -347,14 +352,17 @@ impl Watch {
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<bool> {
         let mut state = self.state.borrow_mut();
         let now = Time(state.now_ns);
-        let is_there = |state: &State, (member, life, _): (usize, u64, StreamId)| {
-            state.members[member].is_up() && state.members[member].life() == life
+        let is_connected = |state: &State, (member, incarnation, _): (usize, u64, StreamId)| {
+            state.members[member].is_up() && state.members[member].incarnation() == incarnation
         };
-        if !self.at.is_some_and(|at| is_there(&state, at)) {
+        if !self
+            .connection
+            .is_some_and(|connection| is_connected(&state, connection))
+        {
             let Some(member) = state.members.iter().position(|member| member.is_up()) else {
                 return Poll::Ready(false);
             };
-            let life = state.members[member].life();
+            let incarnation = state.members[member].incarnation();
             let process = state.members[member].process.as_mut().expect("it is up");
             let stream = process.hub.open(now);
             let create = pb::WatchRequest {
@@ -363,21 +371,21 @@ impl Watch {
             process
                 .hub
                 .handle(now, stream, create, &process.node.view());
-            self.at = Some((member, life, stream));
+            self.connection = Some((member, incarnation, stream));
         }
-        let (member, _, stream) = self.at.expect("it was just set");
+        let (member, _, stream) = self.connection.expect("it was just set");
         let process = state.members[member].process.as_mut().expect("it is up");
         let Some(response) = process.hub.next(stream, &process.node.view()) else {
             process.watchers.push(context.waker().clone());
             let now_ns = state.now_ns;
-            state.turn_at(member, now_ns + 1_000_000);
+            state.schedule_step(member, now_ns + 1_000_000);
             return Poll::Pending;
         };
-        state.tell_watch(self.number, &response);
+        state.record_watch_response(self.number, &response);
         if response.canceled {
             self.request.start_revision =
                 self.request.start_revision.max(response.compact_revision);
-            self.at = None;
+            self.connection = None;
             return Poll::Ready(true);
         }
         if let Some(kv) = response.events.last().and_then(|event| event.kv.as_ref()) {

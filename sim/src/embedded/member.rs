@@ -10,7 +10,7 @@ use quorate_core::boundary::{
 };
 use quorate_core::checkpoint::Job;
 use quorate_core::lease;
-use quorate_core::mvcc::Packer;
+use quorate_core::mvcc::Compressor;
 use quorate_core::node::{Node, Recovered};
 use quorate_core::replica::{self, Opened, Replica, Work};
 use quorate_core::types::{MemberId, Ticket, Time};
@@ -19,31 +19,31 @@ use quorate_core::watch::{Hub, HubConfig};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::raftpb::Message;
 
-use super::{Ask, Error, Event, Outcome, State, judged};
+use super::{ClientRequest, Error, Event, Outcome, State, classify_error};
 use crate::disk::{DiskFaults, SimDisk};
 use crate::random::{Purpose, Stream, mix};
 
 /// The wall clock when a cluster begins.
-const BEGAN_UNIX_MS: u64 = 1_700_000_000_000;
+const START_UNIX_MS: u64 = 1_700_000_000_000;
 /// Small, so that a short test has several.
 const SEGMENT_BYTES: u64 = 256 << 10;
 const CHECKPOINT_BYTES_MIN: u64 = 64 << 10;
 /// How long a checkpoint takes: the log grows meanwhile.
 const CHECKPOINT_NS: u64 = 50_000_000;
 /// Why its disk never refuses.
-pub(super) const INTACT: &str = "writes to a simulated disk without faults cannot fail";
+pub(super) const WRITES_SUCCEED: &str = "writes to a simulated disk without faults cannot fail";
 /// Why it can always be read.
-const KEPT: &str = "a simulated disk without faults keeps all fsynced data";
+const SYNCED_DATA_SURVIVES: &str = "a simulated disk without faults keeps all fsynced data";
 
 pub(super) struct Member {
     pub(super) id: MemberId,
     pub(super) disk: SimDisk,
     /// Counts its processes.
-    life: u64,
+    incarnation: u64,
     pub(super) process: Option<Process>,
     pub(super) is_paused: bool,
     /// Its machine was taken away.
-    pub(super) is_gone: bool,
+    pub(super) is_retired: bool,
     /// What was due while it stood still.
     deferred: Vec<Event>,
 }
@@ -53,32 +53,32 @@ pub(super) struct Process {
     replica: Replica<SimDisk>,
     pub(super) hub: Hub,
     /// Packs all that is in its store.
-    packer: Packer,
+    compressor: Compressor,
     inbox: Vec<Input>,
     /// When its next turn is.
-    turn_at_ns: Option<u64>,
-    log_work: Vec<Work>,
+    next_step_ns: Option<u64>,
+    wal_work: Vec<Work>,
     /// Whether a batch is written, and not yet synced.
-    syncs: bool,
+    is_syncing: bool,
     /// The checkpoint that is being written.
     checkpoint: Option<Box<Job>>,
     ids: RequestIds,
     /// The calls that it has not answered.
-    open: BTreeMap<Ticket, (u64, Option<pb::RangeRequest>)>,
+    pending: BTreeMap<Ticket, (u64, Option<pb::RangeRequest>)>,
     /// Watches that wait for something to happen.
     pub(super) watchers: Vec<Waker>,
 }
 
 impl Member {
-    pub(super) fn new(seed: u64, place: usize, id: MemberId) -> Self {
-        let stream = Stream::new(seed, Purpose::Disk, place as u64 + 1);
+    pub(super) fn new(seed: u64, index: usize, id: MemberId) -> Self {
+        let stream = Stream::new(seed, Purpose::Disk, index as u64 + 1);
         Self {
             id,
             disk: SimDisk::new(stream, DiskFaults::default()),
-            life: 0,
+            incarnation: 0,
             process: None,
             is_paused: false,
-            is_gone: false,
+            is_retired: false,
             deferred: Vec::new(),
         }
     }
@@ -88,11 +88,11 @@ impl Member {
     }
 
     /// Tells its processes apart.
-    pub(super) fn life(&self) -> u64 {
-        self.life
+    pub(super) fn incarnation(&self) -> u64 {
+        self.incarnation
     }
 
-    pub(super) fn leads(&self) -> bool {
+    pub(super) fn is_leader(&self) -> bool {
         let process = self.process.as_ref();
         process.is_some_and(|process| process.node.is_leader())
     }
@@ -104,86 +104,89 @@ impl State {
     }
 
     /// Starts a process on a machine that has none.
-    pub(super) fn boot(&mut self, place: usize) {
-        if self.members[place].is_up() || self.members[place].is_gone {
+    pub(super) fn boot(&mut self, index: usize) {
+        if self.members[index].is_up() || self.members[index].is_retired {
             return;
         }
-        let how = match self.members[place].life {
+        let event = match self.members[index].incarnation {
             0 => "is founded",
             _ => "restarts",
         };
-        self.tell_of(place, how, 0);
-        let (recovered, replica) = self.begin(place);
-        let member_id = self.members[place].id;
+        self.record_member_event(index, event, 0);
+        let (recovered, replica) = self.open_data_directory(index);
+        let member_id = self.members[index].id;
         let ids_begin_ms = recovered.request_ids_begin_ms(
             member_id,
             self.unix_ms(),
-            mix(self.seed ^ mix(member_id.0 ^ self.members[place].life)),
+            mix(self.seed ^ mix(member_id.0 ^ self.members[index].incarnation)),
         );
-        let (config, now) = (self.node_config(place, ids_begin_ms), self.now());
+        let (config, now) = (self.node_config(index, ids_begin_ms), self.now());
         let hub = HubConfig {
             response_bytes_max: 2 << 20,
             progress_interval: config.tick * 20,
             seed: config.seed,
         };
-        let member = &mut self.members[place];
+        let member = &mut self.members[index];
         let node = Node::new(config, recovered, now);
         member.process = Some(Process {
-            packer: node.view().packer().eager(),
+            compressor: node.view().compressor().eager(),
             node,
             replica,
             hub: Hub::new(hub),
             inbox: Vec::new(),
-            turn_at_ns: None,
-            log_work: Vec::new(),
-            syncs: false,
+            next_step_ns: None,
+            wal_work: Vec::new(),
+            is_syncing: false,
             checkpoint: None,
             ids: RequestIds::new(member.id, ids_begin_ms, 1, 2),
-            open: BTreeMap::new(),
+            pending: BTreeMap::new(),
             watchers: Vec::new(),
         });
-        self.turn_at(place, self.now_ns);
+        self.schedule_step(index, self.now_ns);
     }
 
     /// What the server's bootstrap does: the log and the image that are there, or a new log.
-    fn begin(&self, place: usize) -> (Recovered, Replica<SimDisk>) {
-        let member = &self.members[place];
+    fn open_data_directory(&self, index: usize) -> (Recovered, Replica<SimDisk>) {
+        let member = &self.members[index];
         let options = wal::Options {
             segment_bytes: SEGMENT_BYTES,
             ..wal::Options::default()
         };
         let lease = lease::Config::new(self.options.heartbeat, 10, false);
-        let is_founder = self.founders.iter().any(|founder| founder.id == member.id);
+        let is_initial_member = self
+            .initial_members
+            .iter()
+            .any(|initial_member| initial_member.id == member.id);
         let fresh = || {
-            if is_founder {
-                Recovered::fresh(&self.founders, lease)
+            if is_initial_member {
+                Recovered::fresh(&self.initial_members, lease)
             } else {
                 Recovered::joining(lease)
             }
         };
-        match replica::open(member.disk.clone(), options).expect(KEPT) {
+        match replica::open(member.disk.clone(), options).expect(SYNCED_DATA_SURVIVES) {
             Opened::Empty(vacant) => {
                 let metadata = Metadata {
                     member: member.id,
                     cluster: self.cluster,
                 };
-                (fresh(), vacant.begin(metadata).expect(INTACT))
+                (fresh(), vacant.begin(metadata).expect(WRITES_SUCCEED))
             }
             Opened::Begun(found) => (fresh(), found.replica),
-            Opened::Ready(found) => found.recover(lease).expect(KEPT),
+            Opened::Ready(found) => found.recover(lease).expect(SYNCED_DATA_SURVIVES),
         }
     }
 
     fn unix_ms(&self) -> u64 {
-        BEGAN_UNIX_MS + self.now_ns / 1_000_000
+        START_UNIX_MS + self.now_ns / 1_000_000
     }
 
-    fn node_config(&self, place: usize, ids_begin_ms: u64) -> Config {
-        let member = &self.members[place];
+    fn node_config(&self, index: usize, ids_begin_ms: u64) -> Config {
+        let member = &self.members[index];
         Config {
             member: member.id,
             cluster: self.cluster,
-            seed: mix(self.seed ^ mix(place as u64 ^ member.life << 8)),
+            seed: mix(self.seed ^ mix(index as u64 ^ member.incarnation << 8)),
             tick: self.options.heartbeat,
             election_ticks: 10,
             pre_vote: true,
@@ -198,23 +201,23 @@ impl State {
             log_bytes_in_memory_max: 1 << 20,
             append_bytes_max: APPEND_BYTES_MAX,
             request_timeout: self.options.call_timeout,
-            name: format!("m{}", place + 1),
-            client_urls: vec![format!("http://10.0.0.{}:2379", place + 1)],
+            name: format!("m{}", index + 1),
+            client_urls: vec![format!("http://10.0.0.{}:2379", index + 1)],
             request_ids: RequestIds::new(member.id, ids_begin_ms, 0, 2),
         }
     }
 
     /// Ends a process; with `power`, its machine's power goes with it.
-    pub(super) fn end_process(&mut self, place: usize, power: bool) {
-        if self.members[place].is_up() {
-            self.tell_end(place, power);
+    pub(super) fn end_process(&mut self, index: usize, lose_power: bool) {
+        if self.members[index].is_up() {
+            self.record_exit(index, lose_power);
         }
-        let member = &mut self.members[place];
+        let member = &mut self.members[index];
         let process = member.process.take();
-        member.life += 1;
+        member.incarnation += 1;
         member.is_paused = false;
         member.deferred.clear();
-        member.disk = if power {
+        member.disk = if lose_power {
             member.disk.lose_power()
         } else {
             member.disk.crash()
@@ -223,22 +226,27 @@ impl State {
         watchers.into_iter().for_each(Waker::wake);
     }
 
-    pub(super) fn pause(&mut self, place: usize) {
-        self.members[place].is_paused = true;
-        self.tell_of(place, "is paused", 0);
+    pub(super) fn pause(&mut self, index: usize) {
+        self.members[index].is_paused = true;
+        self.record_member_event(index, "is paused", 0);
     }
 
-    pub(super) fn resume(&mut self, place: usize) {
-        self.members[place].is_paused = false;
-        for event in std::mem::take(&mut self.members[place].deferred) {
-            self.after(0, event);
+    pub(super) fn resume(&mut self, index: usize) {
+        self.members[index].is_paused = false;
+        for event in std::mem::take(&mut self.members[index].deferred) {
+            self.schedule(0, event);
         }
     }
 
     /// The process of an event, unless it is gone. One that stands still gets the event later.
-    fn process(&mut self, place: usize, life: u64, event: Event) -> Option<&mut Process> {
-        let member = &mut self.members[place];
-        if member.life != life || member.process.is_none() {
+    fn runnable_process(
+        &mut self,
+        index: usize,
+        incarnation: u64,
+        event: Event,
+    ) -> Option<&mut Process> {
+        let member = &mut self.members[index];
+        if member.incarnation != incarnation || member.process.is_none() {
             return None;
         }
         if member.is_paused {
@@ -248,43 +256,43 @@ impl State {
         member.process.as_mut()
     }
 
-    pub(super) fn give(&mut self, place: usize, input: Input) {
-        if let Some(process) = &mut self.members[place].process {
+    pub(super) fn push_input(&mut self, index: usize, input: Input) {
+        if let Some(process) = &mut self.members[index].process {
             process.inbox.push(input);
-            self.turn_at(place, self.now_ns + 10_000);
+            self.schedule_step(index, self.now_ns + 10_000);
         }
     }
 
     /// Makes sure that a turn comes at this time or before.
-    pub(super) fn turn_at(&mut self, place: usize, at_ns: u64) {
-        let (now_ns, life) = (self.now_ns, self.members[place].life);
-        let Some(process) = &mut self.members[place].process else {
+    pub(super) fn schedule_step(&mut self, index: usize, at_ns: u64) {
+        let (now_ns, incarnation) = (self.now_ns, self.members[index].incarnation);
+        let Some(process) = &mut self.members[index].process else {
             return;
         };
-        if process.turn_at_ns.is_none_or(|planned| at_ns < planned) {
-            process.turn_at_ns = Some(at_ns);
-            let turn = Event::Turn {
-                member: place,
-                life,
+        if process.next_step_ns.is_none_or(|planned| at_ns < planned) {
+            process.next_step_ns = Some(at_ns);
+            let step = Event::NodeStep {
+                member: index,
+                incarnation,
             };
-            self.after(at_ns.saturating_sub(now_ns), turn);
+            self.schedule(at_ns.saturating_sub(now_ns), step);
         }
     }
 
-    pub(super) fn turn(&mut self, place: usize, life: u64) {
+    pub(super) fn step_node(&mut self, index: usize, incarnation: u64) {
         let (now_ns, now) = (self.now_ns, self.now());
-        let event = Event::Turn {
-            member: place,
-            life,
+        let event = Event::NodeStep {
+            member: index,
+            incarnation,
         };
-        let packs = mix(self.seed ^ mix(now_ns ^ place as u64)).is_multiple_of(16);
-        let Some(process) = self.process(place, life, event) else {
+        let compresses = mix(self.seed ^ mix(now_ns ^ index as u64)).is_multiple_of(16);
+        let Some(process) = self.runnable_process(index, incarnation, event) else {
             return;
         };
-        if process.turn_at_ns.is_none_or(|planned| planned > now_ns) {
+        if process.next_step_ns.is_none_or(|planned| planned > now_ns) {
             return; // Another turn came first, and has taken everything.
         }
-        process.turn_at_ns = None;
+        process.next_step_ns = None;
         let inputs = std::mem::take(&mut process.inbox);
         if inputs.is_empty() || process.node.deadline() <= now {
             process.node.handle(now, Input::Wake);
@@ -295,22 +303,22 @@ impl State {
         let mut outputs = Vec::new();
         process.node.flush(&mut outputs);
         process.node.check();
-        if packs {
-            process.packer.step();
+        if compresses {
+            process.compressor.step();
         }
         for output in outputs {
-            self.carry_out(place, output);
+            self.execute_output(index, output);
         }
-        self.tell_turn(place);
-        self.serve_watches(place);
+        self.record_node_step(index);
+        self.serve_watches(index);
     }
 
-    fn carry_out(&mut self, place: usize, output: Output) {
+    fn execute_output(&mut self, index: usize, output: Output) {
         match output {
-            Output::Send { to, message } => self.send(place, to, &message),
+            Output::Send { to, message } => self.send(index, to, &message),
             Output::Write(write) => {
-                self.tell_write(place, &write);
-                self.want_log_work(place, Work::Append(write));
+                self.record_write(index, &write);
+                self.queue_wal_work(index, Work::Append(write));
             }
             Output::ReadEntries {
                 first,
@@ -322,25 +330,25 @@ impl State {
                     last,
                     bytes_max,
                 };
-                self.want_log_work(place, read);
+                self.queue_wal_work(index, read);
             }
-            Output::Checkpoint(job) => self.want_checkpoint(place, job),
-            Output::Reply { ticket, result } => self.reply(place, ticket, result),
-            Output::SendSnapshot { to, message } => self.send_snapshot(place, to, message),
-            Output::Discard(install) => self.want_log_work(place, Work::Discard(install)),
+            Output::Checkpoint(job) => self.schedule_checkpoint(index, job),
+            Output::Reply { ticket, result } => self.reply(index, ticket, result),
+            Output::SendSnapshot { to, message } => self.send_snapshot(index, to, message),
+            Output::Discard(install) => self.queue_wal_work(index, Work::Discard(install)),
             Output::Stop(reason) => {
                 assert!(
                     reason.contains("removed"),
-                    "member {place} exited unexpectedly: {reason}"
+                    "member {index} exited unexpectedly: {reason}"
                 );
-                self.end_process(place, false);
-                self.members[place].is_gone = true;
+                self.end_process(index, false);
+                self.members[index].is_retired = true;
             }
             // Links are always there.
             Output::Peers(peers) => {
                 for peer in peers {
                     let (member, is_active) = (peer.member, true);
-                    self.give(place, Input::PeerActivity { member, is_active });
+                    self.push_input(index, Input::PeerActivity { member, is_active });
                 }
             }
             // Watches look at the store after each turn.
@@ -349,9 +357,9 @@ impl State {
     }
 
     /// The hub follows the store, and the next turn comes at the deadline.
-    fn serve_watches(&mut self, place: usize) {
+    fn serve_watches(&mut self, index: usize) {
         let (now, now_ns) = (self.now(), self.now_ns);
-        let Some(process) = &mut self.members[place].process else {
+        let Some(process) = &mut self.members[index].process else {
             return;
         };
         process.hub.advance(now, &process.node.view());
@@ -360,16 +368,16 @@ impl State {
         }
         let deadline = process.node.deadline();
         if deadline != Time::NEVER {
-            self.turn_at(place, deadline.0.max(now_ns + 1_000));
+            self.schedule_step(index, deadline.0.max(now_ns + 1_000));
         }
     }
 
     fn send(&mut self, from: usize, to: MemberId, message: &Message) {
         let number = self.scheduled;
-        let place = self.members.iter().position(|member| member.id == to);
-        let place = place.filter(|place| !self.is_cut(from, *place));
-        self.tell_sent((from, to, number), message, place.is_none());
-        let Some(to) = place else {
+        let index = self.members.iter().position(|member| member.id == to);
+        let index = index.filter(|index| !self.is_cut(from, *index));
+        self.record_sent((from, to, number), message, index.is_none());
+        let Some(to) = index else {
             return;
         };
         let deliver = Event::Deliver {
@@ -378,108 +386,122 @@ impl State {
             number,
             bytes: Bytes::from(message.encode_to_vec()),
         };
-        let way_ns = self.delay_ns();
-        self.after(way_ns, deliver);
+        let latency_ns = self.delay_ns();
+        self.schedule(latency_ns, deliver);
     }
 
     pub(super) fn deliver(&mut self, (from, to, number): (usize, usize, u64), bytes: &Bytes) {
         let is_cut = self.is_cut(from, to);
-        self.tell_arrival((from, to, number), is_cut);
+        self.record_arrival((from, to, number), is_cut);
         if is_cut {
             return;
         }
         let message = Message::decode(bytes.clone()).expect("it was encoded");
         let from = self.members[from].id;
-        self.give(to, Input::Receive { from, message });
+        self.push_input(to, Input::Receive { from, message });
     }
 
-    fn want_log_work(&mut self, place: usize, work: Work) {
-        let Some(process) = &mut self.members[place].process else {
+    fn queue_wal_work(&mut self, index: usize, work: Work) {
+        let Some(process) = &mut self.members[index].process else {
             return;
         };
-        process.log_work.push(work);
-        if process.log_work.len() == 1 && !process.syncs {
-            self.log_goes_on_after(place, 0);
+        process.wal_work.push(work);
+        if process.wal_work.len() == 1 && !process.is_syncing {
+            self.schedule_wal_stage(index, 0);
         }
     }
 
-    fn log_goes_on_after(&mut self, place: usize, ns: u64) {
-        let life = self.members[place].life;
-        let log = Event::Log {
-            member: place,
-            life,
+    fn schedule_wal_stage(&mut self, index: usize, ns: u64) {
+        let incarnation = self.members[index].incarnation;
+        let event = Event::Wal {
+            member: index,
+            incarnation,
         };
-        self.after(ns, log);
+        self.schedule(ns, event);
     }
 
     /// Appends all that waits; then, after the time of a sync, makes it durable and says so.
-    pub(super) fn write_log(&mut self, place: usize, life: u64) {
-        let event = Event::Log {
-            member: place,
-            life,
+    pub(super) fn run_wal_stage(&mut self, index: usize, incarnation: u64) {
+        let event = Event::Wal {
+            member: index,
+            incarnation,
         };
         let sync_ns = self.options.sync.as_nanos() as u64;
-        let Some(process) = self.process(place, life, event) else {
+        let Some(process) = self.runnable_process(index, incarnation, event) else {
             return;
         };
-        process.syncs = !process.syncs;
-        if process.syncs {
-            let appended = process.replica.append(&mut process.log_work);
-            appended.expect(INTACT);
+        process.is_syncing = !process.is_syncing;
+        if process.is_syncing {
+            let appended = process.replica.append(&mut process.wal_work);
+            appended.expect(WRITES_SUCCEED);
             self.snapshots_installed += process.replica.batch().installed.len() as u64;
-            return self.log_goes_on_after(place, sync_ns);
+            return self.schedule_wal_stage(index, sync_ns);
         }
-        let mut answers = Vec::new();
-        process.replica.finish(&mut answers).expect(INTACT);
-        if !process.log_work.is_empty() {
-            self.log_goes_on_after(place, 0);
+        let mut completions = Vec::new();
+        process
+            .replica
+            .finish(&mut completions)
+            .expect(WRITES_SUCCEED);
+        if !process.wal_work.is_empty() {
+            self.schedule_wal_stage(index, 0);
         }
-        for answer in answers {
-            if let Input::Written(number) = answer {
-                self.tell_written(place, number.0);
+        for completion in completions {
+            if let Input::Written(number) = completion {
+                self.record_write_completion(index, number.0);
             }
-            self.give(place, answer);
+            self.push_input(index, completion);
         }
     }
 
-    fn want_checkpoint(&mut self, place: usize, job: Box<Job>) {
-        let life = self.members[place].life;
-        let Some(process) = &mut self.members[place].process else {
+    fn schedule_checkpoint(&mut self, index: usize, job: Box<Job>) {
+        let incarnation = self.members[index].incarnation;
+        let Some(process) = &mut self.members[index].process else {
             return;
         };
         process.checkpoint = Some(job);
         let done = Event::Checkpoint {
-            member: place,
-            life,
+            member: index,
+            incarnation,
         };
-        self.after(CHECKPOINT_NS, done);
+        self.schedule(CHECKPOINT_NS, done);
     }
 
-    pub(super) fn write_checkpoint(&mut self, place: usize, life: u64) {
+    pub(super) fn write_checkpoint(&mut self, index: usize, incarnation: u64) {
         let event = Event::Checkpoint {
-            member: place,
-            life,
+            member: index,
+            incarnation,
         };
-        let mut disk = self.members[place].disk.clone();
-        let Some(process) = self.process(place, life, event) else {
+        let mut disk = self.members[index].disk.clone();
+        let Some(process) = self.runnable_process(index, incarnation, event) else {
             return;
         };
         let job = process.checkpoint.take().expect("one was wanted");
-        self.tell_checkpoint(place, job.index().0);
-        let (_, answer) = replica::write_checkpoint(&mut disk, *job);
-        self.give(place, answer);
+        self.record_checkpoint(index, job.index().0);
+        let (_, completion) = replica::write_checkpoint(&mut disk, *job);
+        self.push_input(index, completion);
     }
 
     /// A call arrives. A process that is not there refuses it at once; nothing was done.
-    pub(super) fn call(&mut self, place: usize, slot: u64, ask: Ask) {
-        let way_ns = self.delay_ns();
-        let Some(process) = &mut self.members[place].process else {
-            let answer = Err(Error::NotSent);
-            return self.after(way_ns, Event::Answer { slot, answer });
+    pub(super) fn on_request_arrival(
+        &mut self,
+        index: usize,
+        slot: u64,
+        client_request: ClientRequest,
+    ) {
+        let latency_ns = self.delay_ns();
+        let Some(process) = &mut self.members[index].process else {
+            let call_result = Err(Error::NotSent);
+            return self.schedule(
+                latency_ns,
+                Event::Complete {
+                    slot,
+                    result: call_result,
+                },
+            );
         };
         let ticket = Ticket(process.ids.take());
-        let (request, read) = match ask {
-            Ask::Propose(mut request) => {
+        let (request, read) = match client_request {
+            ClientRequest::Propose(mut request) => {
                 request.header = Some(pb::RequestHeader {
                     id: ticket.0,
                     ..pb::RequestHeader::default()
@@ -487,36 +509,42 @@ impl State {
                 let bytes = Bytes::from(request.encode_to_vec());
                 (Request::Propose(bytes), None)
             }
-            Ask::Read(range) => (Request::ReadIndex, Some(range)),
-            Ask::Other(request) => (request, None),
+            ClientRequest::Read(range) => (Request::ReadIndex, Some(range)),
+            ClientRequest::Other(request) => (request, None),
         };
-        process.open.insert(ticket, (slot, read));
-        self.tell_asked(place, slot, ticket.0);
-        self.give(place, Input::Request { ticket, request });
+        process.pending.insert(ticket, (slot, read));
+        self.record_request_arrival(index, slot, ticket.0);
+        self.push_input(index, Input::Request { ticket, request });
     }
 
     fn reply(
         &mut self,
-        place: usize,
+        index: usize,
         ticket: Ticket,
         result: Result<Response, quorate_core::error::RequestError>,
     ) {
-        let way_ns = self.delay_ns();
-        let Some(process) = &mut self.members[place].process else {
+        let latency_ns = self.delay_ns();
+        let Some(process) = &mut self.members[index].process else {
             return;
         };
-        let Some((slot, read)) = process.open.remove(&ticket) else {
+        let Some((slot, read)) = process.pending.remove(&ticket) else {
             return; // The node's own.
         };
-        let answer = match (result, read) {
-            (Err(error), _) => Err(judged(error)),
+        let call_result = match (result, read) {
+            (Err(error), _) => Err(classify_error(error)),
             (Ok(_), Some(range)) => match process.node.view().range(&range) {
                 Ok(response) => Ok(Outcome::Range(response)),
-                Err(error) => Err(judged(error)),
+                Err(error) => Err(classify_error(error)),
             },
             (Ok(response), None) => Ok(Outcome::Response(response)),
         };
-        self.tell_answer(place, slot, &answer);
-        self.after(way_ns, Event::Answer { slot, answer });
+        self.record_response(index, slot, &call_result);
+        self.schedule(
+            latency_ns,
+            Event::Complete {
+                slot,
+                result: call_result,
+            },
+        );
     }
 }

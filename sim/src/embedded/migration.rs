@@ -13,7 +13,7 @@ use super::{Cluster, Options};
 const SECOND: Duration = Duration::from_secs(1);
 
 /// A cluster that grew from one member to three through learners, as kubeadm grows it.
-fn grown_by_learners(seed: u64) -> Cluster {
+fn cluster_grown_through_learners(seed: u64) -> Cluster {
     let options = Options {
         members: 1,
         ..Options::default()
@@ -51,7 +51,7 @@ fn write(cluster: &mut Cluster, count: usize) {
 }
 
 /// Rewrites the first member's checkpoint as an old etcd would have left it.
-fn rewrite(cluster: &Cluster, change: fn(&mut Contents, MemberId)) {
+fn rewrite_checkpoint(cluster: &Cluster, change: fn(&mut Contents, MemberId)) {
     let state = cluster.state.borrow();
     let mut disk = state.members[0].disk.clone();
     let file = disk.read_file(DATABASE).expect("a checkpoint");
@@ -60,21 +60,21 @@ fn rewrite(cluster: &Cluster, change: fn(&mut Contents, MemberId)) {
     contents.storage_version = None;
     change(&mut contents, state.members[0].id);
     let file = disk.create(DATABASE, 0).unwrap();
-    let (mut file, _) = checkpoint::write_image(file, &contents, rows.into_iter()).unwrap();
+    let (mut file, _) = checkpoint::write_database(file, &contents, rows.into_iter()).unwrap();
     file.sync().unwrap();
     disk.sync_directory(DIRECTORY).unwrap();
 }
 
 fn leaders(cluster: &Cluster) -> Vec<usize> {
     let state = cluster.state.borrow();
-    (0..3).filter(|&it| state.members[it].leads()).collect()
+    (0..3).filter(|&it| state.members[it].is_leader()).collect()
 }
 
-fn membership_is_repaired(change: fn(&mut Contents, MemberId)) {
+fn assert_membership_is_repaired(change: fn(&mut Contents, MemberId)) {
     for seed in 0..4 {
-        let mut cluster = grown_by_learners(seed);
+        let mut cluster = cluster_grown_through_learners(seed);
         cluster.crash(0);
-        rewrite(&cluster, change);
+        rewrite_checkpoint(&cluster, change);
         cluster.partition(&[0]);
         cluster.restart(0);
         cluster.run_for(20 * SECOND);
@@ -108,7 +108,7 @@ fn membership_is_repaired(change: fn(&mut Contents, MemberId)) {
 
 #[test]
 fn unpersisted_promotions_do_not_elect_a_second_leader() {
-    membership_is_repaired(|contents, own| {
+    assert_membership_is_repaired(|contents, own| {
         for member in &mut contents.members {
             member.is_learner = member.id != own;
         }
@@ -117,15 +117,15 @@ fn unpersisted_promotions_do_not_elect_a_second_leader() {
 
 #[test]
 fn members_missing_from_the_bucket_of_etcd_3_4_do_not_elect_a_second_leader() {
-    membership_is_repaired(|contents, own| {
+    assert_membership_is_repaired(|contents, own| {
         contents.members.retain(|member| member.id == own);
         (contents.conf_state, contents.term) = (ConfState::default(), Term(0));
     });
 }
 
 #[test]
-fn the_members_of_the_cluster_before_a_restore_do_not_return() {
-    membership_is_repaired(|contents, own| {
+fn members_from_before_a_restore_do_not_return() {
+    assert_membership_is_repaired(|contents, own| {
         contents.members.push(MemberRecord {
             id: MemberId(1),
             peer_urls: vec!["http://10.0.0.1:2380".to_owned()],

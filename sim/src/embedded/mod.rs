@@ -73,20 +73,20 @@
 //!
 //! `sim/examples/lock_without_fencing.rs` shows another one: a lock whose holder stands still for longer than its lease.
 
-mod asked;
 mod case;
 mod check;
 mod client;
+mod environment;
 mod faults;
 mod member;
-mod members;
+mod membership;
 #[cfg(test)]
 mod migration;
+mod recording;
 mod report;
 mod shrink;
 mod snapshots;
 mod tasks;
-mod telling;
 mod trial;
 
 use std::cell::RefCell;
@@ -108,9 +108,9 @@ use quorate_proto::etcdserverpb as pb;
 
 use self::faults::Fault;
 use self::member::Member;
-use self::snapshots::Parcel;
-use self::tasks::{Marks, Tasks};
-use self::telling::Told;
+use self::recording::RecordingState;
+use self::snapshots::SnapshotTransfer;
+use self::tasks::{TaskStatus, Tasks};
 use crate::random::{Purpose, Stream, mix};
 
 pub use self::check::{check, check_case, check_seeds};
@@ -160,34 +160,34 @@ struct State {
     events: BTreeMap<u64, Event>,
     scheduled: u64,
     cluster: ClusterId,
-    founders: Vec<MemberRecord>,
+    initial_members: Vec<MemberRecord>,
     members: Vec<Member>,
     /// Links that carry nothing, from one member to another.
-    cut: BTreeSet<(usize, usize)>,
+    cut_links: BTreeSet<(usize, usize)>,
     /// Calls without an answer yet, and answers that were not taken yet.
-    calls: BTreeMap<u64, Slot>,
-    calls_made: u64,
-    clients_made: u64,
+    calls: BTreeMap<u64, CallSlot>,
+    call_count: u64,
+    client_count: u64,
     snapshots_installed: u64,
     network: Stream,
     faults: Stream,
     /// The mean time between two drawn faults.
-    fault_every: Option<Duration>,
+    fault_interval: Option<Duration>,
     /// Whether not only crashes are drawn.
-    faults_are_of_all_kinds: bool,
+    injects_all_fault_kinds: bool,
     /// The number of the next one.
     next_fault: u64,
     /// Those that have not ended.
-    under_way: BTreeMap<u64, Fault>,
+    active_faults: BTreeMap<u64, Fault>,
     /// Members that drawn faults keep from the others.
-    cut_off: BTreeSet<usize>,
+    isolated: BTreeSet<usize>,
     /// Members that the test keeps from the others.
     partitioned: BTreeSet<usize>,
-    tasks: Vec<Rc<Marks>>,
-    told: Told,
+    tasks: Vec<Rc<TaskStatus>>,
+    recording: RecordingState,
 }
 
-type Answer = Result<Outcome, Error>;
+type CallResult = Result<Outcome, Error>;
 
 /// What a member answers to a call.
 #[derive(Clone, Debug)]
@@ -195,12 +195,12 @@ enum Outcome {
     Response(Response),
     Range(pb::RangeResponse),
     /// The time that was waited for has come.
-    Woken,
+    TimerExpired,
 }
 
 /// What a client asks of a member.
 #[derive(Clone, Debug)]
-enum Ask {
+enum ClientRequest {
     /// A change, without its header.
     Propose(Box<pb::InternalRaftRequest>),
     /// A linearizable read.
@@ -210,8 +210,8 @@ enum Ask {
 }
 
 #[derive(Debug, Default)]
-struct Slot {
-    answer: Option<Answer>,
+struct CallSlot {
+    result: Option<CallResult>,
     waker: Option<Waker>,
 }
 
@@ -227,17 +227,21 @@ enum Event {
         bytes: Bytes,
     },
     /// A snapshot arrives.
-    Snapshot(Box<Parcel>),
+    Snapshot(Box<SnapshotTransfer>),
     /// A member takes its inbox.
-    Turn { member: usize, life: u64 },
+    NodeStep { member: usize, incarnation: u64 },
     /// A member's log is written and synced.
-    Log { member: usize, life: u64 },
+    Wal { member: usize, incarnation: u64 },
     /// A member's checkpoint is written.
-    Checkpoint { member: usize, life: u64 },
+    Checkpoint { member: usize, incarnation: u64 },
     /// A call arrives at a member.
-    Call { member: usize, slot: u64, ask: Ask },
+    Call {
+        member: usize,
+        slot: u64,
+        request: ClientRequest,
+    },
     /// An answer arrives at a client, or the client has waited long enough.
-    Answer { slot: u64, answer: Answer },
+    Complete { slot: u64, result: CallResult },
     /// It is time for a drawn fault.
     Fault,
     /// One is over.
@@ -247,7 +251,7 @@ enum Event {
 impl Cluster {
     /// A new cluster, whose members start when time does.
     pub fn new(seed: u64, options: Options) -> Self {
-        let founder = |number: usize| {
+        let initial_member = |number: usize| {
             let peer_urls = vec![format!("http://10.0.0.{number}:2380")];
             MemberRecord {
                 id: member_id(&peer_urls, "embedded", None),
@@ -257,10 +261,10 @@ impl Cluster {
                 is_learner: false,
             }
         };
-        let founders: Vec<_> = (1..=options.members).map(founder).collect();
-        let ids: Vec<MemberId> = founders.iter().map(|member| member.id).collect();
+        let initial_members: Vec<_> = (1..=options.members).map(initial_member).collect();
+        let ids: Vec<MemberId> = initial_members.iter().map(|member| member.id).collect();
         let members = ids.iter().enumerate();
-        let members = members.map(|(place, &id)| Member::new(seed, place, id));
+        let members = members.map(|(index, &id)| Member::new(seed, index, id));
         let mut state = State {
             seed,
             now_ns: 0,
@@ -269,27 +273,27 @@ impl Cluster {
             scheduled: 0,
             cluster: cluster_id(&ids),
             members: members.collect(),
-            founders,
-            cut: BTreeSet::new(),
+            initial_members,
+            cut_links: BTreeSet::new(),
             calls: BTreeMap::new(),
-            calls_made: 0,
-            clients_made: 0,
+            call_count: 0,
+            client_count: 0,
             snapshots_installed: 0,
             network: Stream::new(seed, Purpose::Network, 0),
             faults: Stream::new(seed, Purpose::Faults, 0),
-            fault_every: None,
-            faults_are_of_all_kinds: false,
+            fault_interval: None,
+            injects_all_fault_kinds: false,
             next_fault: trial::on_cluster(),
-            under_way: BTreeMap::new(),
-            cut_off: BTreeSet::new(),
+            active_faults: BTreeMap::new(),
+            isolated: BTreeSet::new(),
             partitioned: BTreeSet::new(),
             tasks: Vec::new(),
-            told: Told::new(seed),
+            recording: RecordingState::new(seed),
             options,
         };
-        state.tell_beginning();
+        state.record_start();
         for member in 0..state.members.len() {
-            state.after(0, Event::Boot(member));
+            state.schedule(0, Event::Boot(member));
         }
         Self {
             state: Rc::new(RefCell::new(state)),
@@ -304,8 +308,8 @@ impl Cluster {
 
     /// Starts a task of the program under test.
     pub fn spawn(&mut self, task: impl Future<Output = ()> + 'static) -> TaskId {
-        let (id, marks) = self.tasks.spawn(Box::pin(task));
-        self.state.borrow_mut().tasks.push(marks);
+        let (id, status) = self.tasks.spawn(Box::pin(task));
+        self.state.borrow_mut().tasks.push(status);
         id
     }
 
@@ -348,8 +352,8 @@ impl Cluster {
     }
 
     /// Runs until all tasks have ended, at most for so long. Says whether they have.
-    pub fn run_until_idle(&mut self, most: Duration) -> bool {
-        let end = self.now() + most;
+    pub fn run_until_idle(&mut self, timeout: Duration) -> bool {
+        let end = self.now() + timeout;
         self.run_until(end, |cluster| cluster.tasks.is_empty())
     }
 
@@ -357,10 +361,10 @@ impl Cluster {
     #[track_caller]
     pub fn block_on<T: 'static>(&mut self, future: impl Future<Output = T> + 'static) -> T {
         let output = Rc::new(RefCell::new(None));
-        let place = Rc::clone(&output);
+        let task_output = Rc::clone(&output);
         self.spawn(async move {
             let value = future.await;
-            *place.borrow_mut() = Some(value);
+            *task_output.borrow_mut() = Some(value);
         });
         let end = self.now() + Duration::from_secs(3600);
         self.run_until(end, |_| output.borrow().is_some());
@@ -372,7 +376,7 @@ impl Cluster {
     /// The member that leads, counting from 0, if one does.
     pub fn leader(&self) -> Option<usize> {
         let state = self.state.borrow();
-        state.members.iter().position(Member::leads)
+        state.members.iter().position(Member::is_leader)
     }
 
     /// Kills a member's process; what it wrote, the system still has.
@@ -387,7 +391,7 @@ impl Cluster {
 
     /// Starts a member that is down.
     pub fn restart(&mut self, member: usize) {
-        self.state.borrow_mut().after(0, Event::Boot(member));
+        self.state.borrow_mut().schedule(0, Event::Boot(member));
     }
 
     /// Lets a member stand still.
@@ -419,22 +423,22 @@ impl Cluster {
     #[track_caller]
     pub fn draw(&self, name: &str, range: RangeInclusive<u64>) -> u64 {
         assert!(
-            case::is_name(name),
+            case::is_valid_name(name),
             "invalid name {name:?} for `draw`: use only ASCII letters, digits, `_`, `-` and `.`; \"faults\" \
              and \"plain\" are reserved"
         );
-        let (least, most) = range.into_inner();
-        let of_name = name
+        let (min, max) = range.into_inner();
+        let name_hash = name
             .bytes()
             .fold(0, |hash, byte| mix(hash ^ u64::from(byte)));
         let value =
-            Stream::new(self.state.borrow().seed, Purpose::Test, of_name).between(least, most);
-        trial::on_draw(name, (least, most), value)
+            Stream::new(self.state.borrow().seed, Purpose::Test, name_hash).between(min, max);
+        trial::on_draw(name, (min, max), value)
     }
 }
 
 impl State {
-    fn after(&mut self, after_ns: u64, event: Event) {
+    fn schedule(&mut self, after_ns: u64, event: Event) {
         self.scheduled += 1;
         let number = self.scheduled;
         self.queue.push(Reverse((self.now_ns + after_ns, number)));
@@ -443,8 +447,8 @@ impl State {
 
     /// Whether nothing goes from one member to another.
     fn is_cut(&self, from: usize, to: usize) -> bool {
-        let is_cut_off = |member: usize| self.cut_off.contains(&member);
-        is_cut_off(from) || is_cut_off(to) || self.cut.contains(&(from, to))
+        let is_isolated = |member: usize| self.isolated.contains(&member);
+        is_isolated(from) || is_isolated(to) || self.cut_links.contains(&(from, to))
     }
 
     fn next_ns(&self) -> Option<u64> {
@@ -453,9 +457,9 @@ impl State {
 
     /// The delay of a message.
     fn delay_ns(&mut self) -> u64 {
-        let (least, most) = self.options.delay;
+        let (min, max) = self.options.delay;
         self.network
-            .between(least.as_nanos() as u64, most.as_nanos() as u64)
+            .between(min.as_nanos() as u64, max.as_nanos() as u64)
     }
 
     fn step(&mut self) {
@@ -463,7 +467,7 @@ impl State {
             return;
         };
         self.now_ns = at_ns;
-        self.told.events += 1;
+        self.recording.events += 1;
         trial::on_event(at_ns);
         match self.events.remove(&number).expect("it was queued") {
             Event::Boot(member) => self.boot(member),
@@ -473,52 +477,72 @@ impl State {
                 number,
                 bytes,
             } => self.deliver((from, to, number), &bytes),
-            Event::Snapshot(parcel) => self.on_snapshot(*parcel),
-            Event::Turn { member, life } => self.turn(member, life),
-            Event::Log { member, life } => self.write_log(member, life),
-            Event::Checkpoint { member, life } => self.write_checkpoint(member, life),
-            Event::Call { member, slot, ask } => self.call(member, slot, ask),
-            Event::Answer { slot, answer } => self.answer(slot, answer),
-            Event::Fault => self.strike(),
+            Event::Snapshot(transfer) => self.on_snapshot(*transfer),
+            Event::NodeStep {
+                member,
+                incarnation,
+            } => self.step_node(member, incarnation),
+            Event::Wal {
+                member,
+                incarnation,
+            } => self.run_wal_stage(member, incarnation),
+            Event::Checkpoint {
+                member,
+                incarnation,
+            } => self.write_checkpoint(member, incarnation),
+            Event::Call {
+                member,
+                slot,
+                request,
+            } => self.on_request_arrival(member, slot, request),
+            Event::Complete { slot, result } => self.complete_call(slot, result),
+            Event::Fault => self.inject_next_fault(),
             Event::FaultEnds(number) => self.end_fault(number),
         }
     }
 
     /// A client begins a call; gives its slot.
-    fn ask(&mut self, client: usize, member: usize, ask: Ask) -> u64 {
+    fn begin_call(&mut self, client: usize, member: usize, request: ClientRequest) -> u64 {
         let slot = self.open_slot();
-        self.tell_begin(client, slot, member, &ask);
-        let way_ns = self.delay_ns();
-        self.after(way_ns, Event::Call { member, slot, ask });
-        let patience_ns = self.options.call_timeout.as_nanos() as u64;
-        let answer = Err(Error::Unknown);
-        self.after(patience_ns, Event::Answer { slot, answer });
+        self.record_operation_start(client, slot, member, &request);
+        let latency_ns = self.delay_ns();
+        self.schedule(
+            latency_ns,
+            Event::Call {
+                member,
+                slot,
+                request,
+            },
+        );
+        let timeout_ns = self.options.call_timeout.as_nanos() as u64;
+        let result = Err(Error::Unknown);
+        self.schedule(timeout_ns, Event::Complete { slot, result });
         slot
     }
 
     /// A slot that is answered after some time.
     fn wake_after(&mut self, after: Duration) -> u64 {
         let slot = self.open_slot();
-        let answer = Ok(Outcome::Woken);
-        self.after(after.as_nanos() as u64, Event::Answer { slot, answer });
+        let result = Ok(Outcome::TimerExpired);
+        self.schedule(after.as_nanos() as u64, Event::Complete { slot, result });
         slot
     }
 
     fn open_slot(&mut self) -> u64 {
-        self.calls_made += 1;
-        self.calls.insert(self.calls_made, Slot::default());
-        self.calls_made
+        self.call_count += 1;
+        self.calls.insert(self.call_count, CallSlot::default());
+        self.call_count
     }
 
     /// The first answer counts.
-    fn answer(&mut self, slot: u64, answer: Answer) {
+    fn complete_call(&mut self, slot: u64, result: CallResult) {
         let Some(call) = self.calls.get_mut(&slot) else {
             return;
         };
         let waker = call.waker.take();
-        if call.answer.is_none() {
-            call.answer = Some(answer.clone());
-            self.tell_heard(slot, &answer);
+        if call.result.is_none() {
+            call.result = Some(result.clone());
+            self.record_operation_end(slot, &result);
         }
         if let Some(waker) = waker {
             waker.wake();
@@ -527,10 +551,12 @@ impl State {
 }
 
 /// Whether an error says what became of a change, or only that nothing is known.
-fn judged(error: RequestError) -> Error {
+fn classify_error(error: RequestError) -> Error {
     if error == RequestError::NotLeader {
         Error::NotSent
-    } else if crate::check::linearizability::is_result(&error) || members::is_refusal(&error) {
+    } else if crate::check::linearizability::is_apply_error(&error)
+        || membership::is_membership_rejection(&error)
+    {
         Error::Refused(error)
     } else {
         Error::Unknown

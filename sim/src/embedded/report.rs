@@ -4,68 +4,75 @@ use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::{env, fs, io, thread};
 
-use super::asked::CASE;
 use super::case::Case;
-use super::shrink::Failing;
+use super::environment::CASE;
+use super::shrink::FailingRun;
 use crate::cause::Headline;
-use crate::page::{self, Findings, Need, Page};
-use crate::record::{Moment, Place, Record, What};
+use crate::page::{self, FaultRole, Findings, HtmlReport};
+use crate::record::{EventIndex, EventKind, EventLocation, Record};
 use crate::run::Failure;
 
 /// Lines of what happened last, on the terminal.
-const LAST: usize = 16;
+const TERMINAL_EVENTS: usize = 16;
 /// Likewise in the file, with what members did.
-const LAST_IN_FILE: usize = 200;
+const FILE_EVENTS: usize = 200;
 
 /// A test that failed.
 pub(super) struct Report<'r> {
     /// The name of its check, if it has one.
     pub(super) name: Option<&'r str>,
     /// The run in which it failed.
-    pub(super) first: &'r Failing,
+    pub(super) first: &'r FailingRun,
     /// The smallest one so far, and what happened in it.
-    pub(super) small: &'r Failing,
+    pub(super) minimized: &'r FailingRun,
     pub(super) record: &'r Record,
 }
 
 impl Report<'_> {
     /// Writes file and page; gives the page.
-    pub(super) fn leave(&self) -> io::Result<PathBuf> {
+    pub(super) fn write_files(&self) -> io::Result<PathBuf> {
         let (name, case) = (self.name.unwrap_or("cluster"), &self.first.case);
-        let folder = usual_folder().join(format!("{}-{}", as_file(name), case.seed));
-        fs::create_dir_all(&folder)?;
-        let command = command(self.name, &self.small.case);
-        let last = last(self.record, LAST_IN_FILE, |_| true);
+        let directory = report_directory().join(format!("{}-{}", file_name(name), case.seed));
+        fs::create_dir_all(&directory)?;
+        let command = command(self.name, &self.minimized.case);
+        let recent = last_events(self.record, FILE_EVENTS, |_| true);
         let text = format!(
-            "{}\nPanic message:\n{}\n\nLast events, including those inside members:\n{last}\n\
+            "{}\nPanic message:\n{}\n\nLast events, including those inside members:\n{recent}\n\
              To reproduce, run:\n{command}\n",
             self.text(),
-            self.small.failure.message
+            self.minimized.failure.message
         );
-        fs::write(folder.join("report.txt"), text)?;
-        let faults = self.small.seen.faults.values().map(|words| page::Fault {
-            name: words.clone(),
-            need: Need::Needed,
-        });
+        fs::write(directory.join("report.txt"), text)?;
+        let faults = self
+            .minimized
+            .stats
+            .faults
+            .values()
+            .map(|description| page::Fault {
+                name: description.clone(),
+                need: FaultRole::Needed,
+            });
         let findings = Findings {
             origin: None,
             // Before anything was left out, nothing is known about them.
-            faults: match self.small.case.faults {
+            faults: match self.minimized.case.faults {
                 Some(_) => faults.collect(),
                 None => Vec::new(),
             },
-            shrunk: self.name.map(|name| as_test(name, &self.small.case)),
+            shrunk: self
+                .name
+                .map(|name| regression_test(name, &self.minimized.case)),
             other: None,
         };
-        let file = folder.join("page.html");
+        let file = directory.join("page.html");
         page::write_with_headline(
             &file,
-            &Page {
-                title: &format!("{name}, seed {}", self.small.case.seed),
+            &HtmlReport {
+                title: &format!("{name}, seed {}", self.minimized.case.seed),
                 command: &command,
-                schedule: &self.made_of(),
+                schedule: &self.parameters_and_faults(),
                 record: self.record,
-                failure: Some(&self.small.failure),
+                failure: Some(&self.minimized.failure),
                 findings,
             },
             &self.headline(),
@@ -75,20 +82,20 @@ impl Report<'_> {
 
     /// The five labeled lines that start the report.
     fn headline(&self) -> Headline {
-        let Failing {
+        let FailingRun {
             case,
-            seen,
+            stats,
             failure,
-        } = self.small;
+        } = self.minimized;
         // The panic's location has its own line, so the evidence is only the panic's message.
         let mut headline = Headline::new(failure, self.record, command(self.name, case));
-        let prefix = format!("panicked at {} ", failure.way());
+        let prefix = format!("panicked at {} ", failure.signature());
         if let Some(rest) = headline.evidence.strip_prefix(&prefix) {
             headline.evidence = rest.to_owned();
         }
         // Only the shrinker knows which random faults are needed. It lists them in the case.
         if case.faults.is_some() {
-            let faults: Vec<_> = seen.faults.values().map(String::as_str).collect();
+            let faults: Vec<_> = stats.faults.values().map(String::as_str).collect();
             headline.faults = match faults.is_empty() {
                 true => "no random faults".to_owned(),
                 false => faults.join(" and "),
@@ -99,75 +106,86 @@ impl Report<'_> {
 
     /// The report for the terminal.
     pub(super) fn text(&self) -> String {
-        let (first, small) = (self.first, self.small);
+        let (first, minimized) = (self.first, self.minimized);
         let name = self.name.map_or(String::new(), |name| format!("{name} "));
         let mut text = format!(
             "{}\n\nTest {name}failed with seed {} after {} of simulated time.\n",
             self.headline(),
             first.case.seed,
-            seconds(first.seen.now_ns)
+            seconds(first.stats.now_ns)
         );
-        if small.case != first.case {
-            let after = seconds(small.seen.now_ns);
-            add(
+        if minimized.case != first.case {
+            let after = seconds(minimized.stats.now_ns);
+            add_line(
                 &mut text,
                 format_args!(
                     "The minimized run uses seed {} and fails after {after}.",
-                    small.case.seed
+                    minimized.case.seed
                 ),
             );
         }
-        text += &self.made_of();
-        let is_users = |place| matches!(place, Place::Client(_) | Place::Watcher(_));
-        let last = last(self.record, LAST, |moment| {
-            let event = &self.record.events[moment];
+        text += &self.parameters_and_faults();
+        let is_client = |location| {
+            matches!(
+                location,
+                EventLocation::Client(_) | EventLocation::Watcher(_)
+            )
+        };
+        let recent = last_events(self.record, TERMINAL_EVENTS, |event_index| {
+            let event = &self.record.events[event_index];
             match event.what {
-                What::FaultBegins(..) | What::FaultEnds(_) => true,
+                EventKind::FaultBegins(..) | EventKind::FaultEnds(_) => true,
                 // What became of it says everything.
-                What::Begins(operation) => self.record.operations[operation].ended.is_none(),
-                _ => is_users(event.place),
+                EventKind::Begins(operation) => self.record.operations[operation].ended.is_none(),
+                _ => is_client(event.place),
             }
         });
-        text + "\nLast client operations and faults:\n" + &last
+        text + "\nLast client operations and faults:\n" + &recent
     }
 
     /// Numbers and faults.
-    fn made_of(&self) -> String {
+    fn parameters_and_faults(&self) -> String {
         let mut text = String::new();
-        let seen = &self.small.seen;
-        let draws = seen.draws.iter();
-        let draws: Vec<_> = draws
+        let stats = &self.minimized.stats;
+        let parameters = stats.parameters.iter();
+        let parameters: Vec<_> = parameters
             .map(|(name, (it, _))| format!("{name} = {it}"))
             .collect();
-        if !draws.is_empty() {
-            add(
+        if !parameters.is_empty() {
+            add_line(
                 &mut text,
-                format_args!("Values from `draw`: {}.", draws.join(", ")),
+                format_args!("Values from `draw`: {}.", parameters.join(", ")),
             );
         }
-        if !seen.faults.is_empty() {
-            add(&mut text, "Random faults in this run:");
+        if !stats.faults.is_empty() {
+            add_line(&mut text, "Random faults in this run:");
         }
-        for words in seen.faults.values() {
-            add(&mut text, format_args!("  {words}"));
+        for description in stats.faults.values() {
+            add_line(&mut text, format_args!("  {description}"));
         }
         text
     }
 }
 
 /// The last events that matter, a line each.
-fn last(record: &Record, count: usize, matters: impl Fn(Moment) -> bool) -> String {
-    let moments = (0..record.events.len()).rev();
-    let moments: Vec<_> = moments.filter(|it| matters(*it)).take(count).collect();
+fn last_events(record: &Record, count: usize, is_shown: impl Fn(EventIndex) -> bool) -> String {
+    let event_indexes = (0..record.events.len()).rev();
+    let event_indexes: Vec<_> = event_indexes
+        .filter(|it| is_shown(*it))
+        .take(count)
+        .collect();
     let mut text = String::new();
-    for moment in moments.into_iter().rev() {
-        let event = &record.events[moment];
-        let words = match &event.what {
-            What::Breaks(..) => "the test fails here".to_owned(),
-            _ => record.tell(moment),
+    for event_index in event_indexes.into_iter().rev() {
+        let event = &record.events[event_index];
+        let description = match &event.what {
+            EventKind::Breaks(..) => "the test fails here".to_owned(),
+            _ => record.describe(event_index),
         };
-        let (at, who) = (seconds(event.at_ns), record.place(event.place));
-        add(&mut text, format_args!("  {at:>10}  {who:<10} {words}"));
+        let (at, location) = (seconds(event.at_ns), record.location_name(event.place));
+        add_line(
+            &mut text,
+            format_args!("  {at:>10}  {location:<10} {description}"),
+        );
     }
     text
 }
@@ -178,29 +196,30 @@ pub(super) fn command(name: Option<&str>, case: &Case) -> String {
         Some(name) => format!("{name}:{case}"),
         None => case.to_string(),
     };
-    let program = env::current_exe().unwrap_or_default();
+    let binary = env::current_exe().unwrap_or_default();
     let package = env::var("CARGO_PKG_NAME").ok();
-    let is_test = program.parent().is_some_and(|it| it.ends_with("deps"));
-    let mut words = vec![format!("{CASE}={}", quoted(&case))];
+    let is_test = binary.parent().is_some_and(|it| it.ends_with("deps"));
+    let mut words = vec![format!("{CASE}={}", shell_quote(&case))];
     match package.filter(|_| is_test) {
         Some(package) => {
-            words.push(format!("cargo test -p {}", quoted(&package)));
+            words.push(format!("cargo test -p {}", shell_quote(&package)));
             // With a single thread for all tests, theirs has no name.
             let thread = thread::current();
             let test = thread.name().filter(|name| *name != "main");
-            words.extend(test.map(quoted));
+            words.extend(test.map(shell_quote));
         }
         None => {
-            words.push(quoted(&program.to_string_lossy()));
-            words.extend(env::args().skip(1).map(|argument| quoted(&argument)));
+            words.push(shell_quote(&binary.to_string_lossy()));
+            words.extend(env::args().skip(1).map(|argument| shell_quote(&argument)));
         }
     }
     words.join(" ")
 }
 
 /// As a shell reads it.
-fn quoted(word: &str) -> String {
-    let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "_-.,:=+/@%".contains(letter);
+fn shell_quote(word: &str) -> String {
+    let is_plain =
+        |character: char| character.is_ascii_alphanumeric() || "_-.,:=+/@%".contains(character);
     match !word.is_empty() && word.chars().all(is_plain) {
         true => word.to_owned(),
         false => format!("'{}'", word.replace('\'', r"'\''")),
@@ -208,8 +227,8 @@ fn quoted(word: &str) -> String {
 }
 
 /// A test for this case alone.
-fn as_test(name: &str, case: &Case) -> String {
-    let function: String = as_file(name).replace(['-', '.'], "_");
+fn regression_test(name: &str, case: &Case) -> String {
+    let function: String = file_name(name).replace(['-', '.'], "_");
     format!(
         "#[test]\nfn {function}_{}() {{\n    embedded::check_case({name:?}, \"{case}\", |cluster| {{\n        \
          // Paste the body of the failing test here.\n    }});\n}}\n",
@@ -217,16 +236,16 @@ fn as_test(name: &str, case: &Case) -> String {
     )
 }
 
-fn as_file(name: &str) -> String {
-    let is_plain = |letter: char| letter.is_alphanumeric() || "_-.".contains(letter);
+fn file_name(name: &str) -> String {
+    let is_plain = |character: char| character.is_alphanumeric() || "_-.".contains(character);
     let letters = name.chars().map(|it| if is_plain(it) { it } else { '-' });
     letters.take(100).collect()
 }
 
 /// In the target folder that the program was built into, or here.
-fn usual_folder() -> PathBuf {
-    let program = env::current_exe().unwrap_or_default();
-    let built = program
+fn report_directory() -> PathBuf {
+    let binary = env::current_exe().unwrap_or_default();
+    let built = binary
         .parent()
         .filter(|it| it.ends_with("deps") || it.ends_with("examples"));
     let target = built.and_then(|it| it.parent()?.parent());
@@ -237,24 +256,26 @@ fn seconds(ns: u64) -> String {
     format!("{:.3} s", ns as f64 / 1e9)
 }
 
-fn add(text: &mut String, line: impl std::fmt::Display) {
+fn add_line(text: &mut String, line: impl std::fmt::Display) {
     writeln!(text, "{line}").expect("a string takes everything");
 }
 
 /// A run that no check made, of which nothing can be left out.
-pub(super) fn alone(seed: u64, events: u64, now_ns: u64, said: String) -> Failing {
-    let seen = super::trial::Seen {
+pub(super) fn standalone_failure(
+    seed: u64,
+    events: u64,
+    now_ns: u64,
+    message: String,
+) -> FailingRun {
+    let stats = super::trial::TrialStats {
         events,
         now_ns,
-        ..super::trial::Seen::default()
+        ..super::trial::TrialStats::default()
     };
     let checker = crate::run::ASSERTED.to_owned();
-    Failing {
+    FailingRun {
         case: Case::from(seed),
-        seen,
-        failure: Failure {
-            checker,
-            message: said,
-        },
+        stats,
+        failure: Failure { checker, message },
     }
 }

@@ -2,160 +2,162 @@
 
 use std::collections::BTreeSet;
 
-use super::case::{Case, PLAIN};
-use super::trial::Seen;
+use super::case::{Case, FIXABLE_SOURCES};
+use super::trial::TrialStats;
 use crate::run::Failure;
 
 /// A run may take so many times as long as the one that it was made from, and is given up then.
-const PATIENCE: u64 = 4;
+const EVENT_LIMIT_FACTOR: u64 = 4;
 
 /// So many other seeds are tried for a run that fails sooner.
-const SEEDS: u64 = 100;
+const ALTERNATIVE_SEEDS: u64 = 100;
 
 /// A run of a test that fails.
 #[derive(Clone, Debug)]
-pub(super) struct Failing {
+pub(super) struct FailingRun {
     pub(super) case: Case,
-    pub(super) seen: Seen,
+    pub(super) stats: TrialStats,
     pub(super) failure: Failure,
 }
 
 /// Looks for smaller runs.
 pub(super) struct Shrinker<'s> {
     /// Makes a run, of so many events at most. `None` if it does not fail.
-    pub(super) run: &'s dyn Fn(&Case, u64) -> Option<Failing>,
+    pub(super) run: &'s dyn Fn(&Case, u64) -> Option<FailingRun>,
     /// Whether the smallest one so far must do.
-    pub(super) is_over: &'s dyn Fn() -> bool,
+    pub(super) is_exhausted: &'s dyn Fn() -> bool,
     /// Is told of each smaller run.
-    pub(super) tell: &'s dyn Fn(&Failing),
+    pub(super) on_progress: &'s dyn Fn(&FailingRun),
 }
 
 impl Shrinker<'_> {
-    pub(super) fn shrink(&self, failing: Failing) -> Failing {
-        let small = self.leave_out(failing);
-        let other = self.with_other_seeds(&small);
-        other.map_or(small, |other| self.leave_out(other))
+    pub(super) fn shrink(&self, failing: FailingRun) -> FailingRun {
+        let small = self.minimize(failing);
+        let other = self.try_other_seeds(&small);
+        other.map_or(small, |other| self.minimize(other))
     }
 
     /// Another seed that fails sooner, and needs no more faults.
-    fn with_other_seeds(&self, failing: &Failing) -> Option<Failing> {
-        let mut best: Option<Failing> = None;
-        for seed in 0..SEEDS {
-            let present = best.as_ref().unwrap_or(failing);
+    fn try_other_seeds(&self, failing: &FailingRun) -> Option<FailingRun> {
+        let mut best: Option<FailingRun> = None;
+        for seed in 0..ALTERNATIVE_SEEDS {
+            let current = best.as_ref().unwrap_or(failing);
             let case = Case {
                 seed,
                 faults: None,
                 ..failing.case.clone()
             };
-            let events_max = present.seen.events.saturating_sub(1);
-            if (self.is_over)() {
+            let events_max = current.stats.events.saturating_sub(1);
+            if (self.is_exhausted)() {
                 break;
             }
             let other = (self.run)(&case, events_max);
-            let Some(mut other) = other.filter(|it| it.failure.is_like(&failing.failure)) else {
+            let Some(mut other) = other.filter(|it| it.failure.is_equivalent(&failing.failure))
+            else {
                 continue;
             };
-            self.with_fewer_faults(&mut other);
-            let size = |it: &Failing| (it.seen.faults.len(), it.seen.events);
-            if size(&other) < size(present) {
-                (self.tell)(&other);
+            self.shrink_faults(&mut other);
+            let size = |it: &FailingRun| (it.stats.faults.len(), it.stats.events);
+            if size(&other) < size(current) {
+                (self.on_progress)(&other);
                 best = Some(other);
             }
         }
         best
     }
 
-    fn leave_out(&self, mut failing: Failing) -> Failing {
+    fn minimize(&self, mut failing: FailingRun) -> FailingRun {
         loop {
             let before = failing.case.clone();
-            self.with_smaller_numbers(&mut failing);
-            self.with_fewer_faults(&mut failing);
-            self.more_plainly(&mut failing);
-            if failing.case == before || (self.is_over)() {
+            self.shrink_parameters(&mut failing);
+            self.shrink_faults(&mut failing);
+            self.remove_randomness(&mut failing);
+            if failing.case == before || (self.is_exhausted)() {
                 return failing;
             }
         }
     }
 
     /// Whether it still fails so. If it does, that is the smallest run so far.
-    fn try_case(&self, failing: &mut Failing, case: Case) -> bool {
-        if (self.is_over)() {
+    fn try_case(&self, failing: &mut FailingRun, case: Case) -> bool {
+        if (self.is_exhausted)() {
             return false;
         }
-        let events_max = failing.seen.events * PATIENCE;
+        let events_max = failing.stats.events * EVENT_LIMIT_FACTOR;
         let smaller = (self.run)(&case, events_max);
-        let smaller = smaller.filter(|it| it.failure.is_like(&failing.failure));
+        let smaller = smaller.filter(|it| it.failure.is_equivalent(&failing.failure));
         let is_smaller = smaller.is_some();
-        smaller.iter().for_each(self.tell);
+        smaller.iter().for_each(self.on_progress);
         *failing = smaller.unwrap_or_else(|| failing.clone());
         is_smaller
     }
 
-    fn with_smaller_numbers(&self, failing: &mut Failing) {
-        let mut least = failing.case.clone();
-        let draws = failing.seen.draws.clone();
-        least.draws = draws
+    fn shrink_parameters(&self, failing: &mut FailingRun) {
+        let mut min = failing.case.clone();
+        let parameters = failing.stats.parameters.clone();
+        min.parameters = parameters
             .iter()
-            .map(|(name, (_, least))| (name.clone(), *least))
+            .map(|(name, (_, min))| (name.clone(), *min))
             .collect();
-        let is_least = |(value, least): &(u64, u64)| value == least;
-        if draws.values().all(is_least) || self.try_case(failing, least) {
+        let is_min = |(value, min): &(u64, u64)| value == min;
+        if parameters.values().all(is_min) || self.try_case(failing, min) {
             return;
         }
-        for name in draws.keys() {
+        for name in parameters.keys() {
             // Below `failed` it has not been tried, `held` does not fail.
-            let Some(&(mut failed, least)) = failing.seen.draws.get(name) else {
+            let Some(&(mut failed, min)) = failing.stats.parameters.get(name) else {
                 continue;
             };
-            let mut held = None;
-            while held.map_or(least, |held| held + 1) < failed {
-                let value = held.map_or(least, |held| held + (failed - held) / 2);
+            let mut passed = None;
+            while passed.map_or(min, |passed| passed + 1) < failed {
+                let value = passed.map_or(min, |passed| passed + (failed - passed) / 2);
                 let mut case = failing.case.clone();
-                case.draws.insert(name.clone(), value);
+                case.parameters.insert(name.clone(), value);
                 match self.try_case(failing, case) {
                     true => failed = value,
-                    false => held = Some(value),
+                    false => passed = Some(value),
                 }
             }
         }
     }
 
-    fn with_fewer_faults(&self, failing: &mut Failing) {
-        let with = |failing: &Failing, faults: BTreeSet<u64>| Case {
+    fn shrink_faults(&self, failing: &mut FailingRun) {
+        let with = |failing: &FailingRun, faults: BTreeSet<u64>| Case {
             faults: Some(faults),
             ..failing.case.clone()
         };
-        let struck = |failing: &Failing| failing.seen.faults.keys().copied().collect::<Vec<_>>();
-        let mut left = struck(failing);
-        if left.is_empty() || self.try_case(failing, with(failing, BTreeSet::new())) {
+        let injected =
+            |failing: &FailingRun| failing.stats.faults.keys().copied().collect::<Vec<_>>();
+        let mut remaining = injected(failing);
+        if remaining.is_empty() || self.try_case(failing, with(failing, BTreeSet::new())) {
             // What did not strike need not be allowed.
             failing.case.faults = Some(BTreeSet::new());
             return;
         }
-        let mut size = left.len().div_ceil(2);
+        let mut size = remaining.len().div_ceil(2);
         while size > 0 {
             let mut start = 0;
-            while start < left.len() {
-                let end = (start + size).min(left.len());
-                let fewer = [&left[..start], &left[end..]].concat();
-                let is_less = !fewer.is_empty() && fewer.len() < left.len();
+            while start < remaining.len() {
+                let end = (start + size).min(remaining.len());
+                let fewer = [&remaining[..start], &remaining[end..]].concat();
+                let is_less = !fewer.is_empty() && fewer.len() < remaining.len();
                 if is_less && self.try_case(failing, with(failing, fewer.into_iter().collect())) {
-                    left = struck(failing);
+                    remaining = injected(failing);
                 } else {
                     start = end;
                 }
             }
             size = if size == 1 { 0 } else { size.div_ceil(2) };
         }
-        failing.case.faults = Some(left.into_iter().collect());
+        failing.case.faults = Some(remaining.into_iter().collect());
     }
 
-    fn more_plainly(&self, failing: &mut Failing) {
-        for name in PLAIN {
-            let chance = failing.case.chance.without(name);
-            if chance != failing.case.chance {
+    fn remove_randomness(&self, failing: &mut FailingRun) {
+        for name in FIXABLE_SOURCES {
+            let sources = failing.case.random_sources.without(name);
+            if sources != failing.case.random_sources {
                 let case = Case {
-                    chance,
+                    random_sources: sources,
                     ..failing.case.clone()
                 };
                 self.try_case(failing, case);
@@ -170,22 +172,22 @@ mod tests {
     use crate::run::ASSERTED;
 
     /// A test that fails if fault 3 and fault 9 strike and there are two rounds; a third one hides it.
-    fn run(case: &Case, events_max: u64) -> Option<Failing> {
+    fn run(case: &Case, events_max: u64) -> Option<FailingRun> {
         let faults = (1..=20).filter(|it| {
             let allowed = case.faults.as_ref();
             allowed.is_none_or(|allowed| allowed.contains(it))
         });
         let faults: BTreeSet<u64> = faults.collect();
-        let rounds = case.draws.get("rounds").copied().unwrap_or(8);
-        let keys = case.draws.get("keys").copied().unwrap_or(5);
+        let rounds = case.parameters.get("rounds").copied().unwrap_or(8);
+        let keys = case.parameters.get("keys").copied().unwrap_or(5);
         let events = 100 + case.seed;
         let fails = faults.contains(&3) && faults.contains(&9) && rounds >= 2;
         let fails = fails && events <= events_max;
-        fails.then(|| Failing {
+        fails.then(|| FailingRun {
             case: case.clone(),
-            seen: Seen {
+            stats: TrialStats {
                 faults: faults.iter().map(|it| (*it, String::new())).collect(),
-                draws: [
+                parameters: [
                     ("rounds".to_owned(), (rounds, 1)),
                     ("keys".to_owned(), (keys, 1)),
                 ]
@@ -201,12 +203,12 @@ mod tests {
     }
 
     #[test]
-    fn only_what_a_failure_needs_is_left() {
+    fn shrinking_keeps_only_what_the_failure_needs() {
         let first = run(&Case::from(7), u64::MAX).expect("it fails");
         let shrinker = Shrinker {
             run: &run,
-            is_over: &|| false,
-            tell: &|_| {},
+            is_exhausted: &|| false,
+            on_progress: &|_| {},
         };
         let small = shrinker.shrink(first.clone());
         assert_eq!(
@@ -216,8 +218,8 @@ mod tests {
         );
         let shrinker = Shrinker {
             run: &run,
-            is_over: &|| true,
-            tell: &|_| {},
+            is_exhausted: &|| true,
+            on_progress: &|_| {},
         };
         let faults = shrinker.shrink(first).case.faults.expect("all of them");
         assert_eq!(faults.len(), 20, "there was no time");

@@ -3,80 +3,80 @@
 
 use bytes::Bytes;
 use quorate_core::boundary::Input;
-use quorate_core::checkpoint::Arrival;
+use quorate_core::checkpoint::SnapshotFileWriter;
 use quorate_core::lease;
 use quorate_core::replica;
 use quorate_core::types::{Index, MemberId};
 use quorate_proto::raftpb::Message;
 
-use super::member::INTACT;
+use super::member::WRITES_SUCCEED;
 use super::{Event, State};
 
 /// A snapshot on its way.
 #[derive(Debug)]
-pub(super) struct Parcel {
+pub(super) struct SnapshotTransfer {
     from: usize,
     to: usize,
     number: u64,
     message: Message,
-    image: Bytes,
+    file: Bytes,
 }
 
 impl State {
     pub(super) fn send_snapshot(&mut self, from: usize, to: MemberId, mut message: Message) {
         let number = self.scheduled;
-        let place = self.members.iter().position(|member| member.id == to);
-        let place = place.filter(|place| !self.is_cut(from, *place));
-        self.tell_sent((from, to, number), &message, place.is_none());
-        let Some(place) = place else {
-            return self.give(from, Input::SnapshotSent { to, done: false });
+        let receiver = self.members.iter().position(|member| member.id == to);
+        let receiver = receiver.filter(|receiver| !self.is_cut(from, *receiver));
+        self.record_sent((from, to, number), &message, receiver.is_none());
+        let Some(receiver) = receiver else {
+            return self.push_input(from, Input::SnapshotSent { to, done: false });
         };
         let mut disk = self.members[from].disk.clone();
-        let image = replica::image_to_send(&mut disk, &mut message).expect(INTACT);
-        let parcel = Parcel {
+        let file = replica::snapshot_to_send(&mut disk, &mut message).expect(WRITES_SUCCEED);
+        let transfer = SnapshotTransfer {
             from,
-            to: place,
+            to: receiver,
             number,
             message,
-            image,
+            file,
         };
-        let way_ns = self.delay_ns();
-        self.after(way_ns, Event::Snapshot(Box::new(parcel)));
+        let latency_ns = self.delay_ns();
+        self.schedule(latency_ns, Event::Snapshot(Box::new(transfer)));
     }
 
-    pub(super) fn on_snapshot(&mut self, parcel: Parcel) {
-        let Parcel {
+    pub(super) fn on_snapshot(&mut self, transfer: SnapshotTransfer) {
+        let SnapshotTransfer {
             from,
             to,
             number,
             message,
-            image,
-        } = parcel;
+            file: snapshot,
+        } = transfer;
         let (sender, receiver) = (self.members[from].id, self.members[to].id);
         let is_cut = self.is_cut(from, to);
-        self.tell_arrival((from, to, number), is_cut);
+        self.record_arrival((from, to, number), is_cut);
         let done = self.members[to].is_up() && !is_cut;
         if done {
             let index = message.snapshot.as_ref().map_or(0, |it| it.metadata.index);
             self.scheduled += 1;
             let mut disk = self.members[to].disk.clone();
-            let arrival = Arrival::begin(disk.clone(), Index(index), self.scheduled);
-            let mut arrival = arrival.expect(INTACT);
-            arrival.write(&image).expect(INTACT);
-            let arrived = arrival.finish().expect(INTACT);
+            let arrival = SnapshotFileWriter::begin(disk.clone(), Index(index), self.scheduled);
+            let mut arrival = arrival.expect(WRITES_SUCCEED);
+            arrival.write(&snapshot).expect(WRITES_SUCCEED);
+            let arrived = arrival.finish().expect(WRITES_SUCCEED);
             let lease = lease::Config::new(self.options.heartbeat, 10, false);
-            let image = replica::read_arrived(&mut disk, arrived, lease);
-            let image = image.expect("a member's own checkpoint can be read");
+            let snapshot = replica::load_received_snapshot(&mut disk, arrived, lease);
+            let snapshot = snapshot.expect("a member's own checkpoint can be read");
             let from = sender;
-            self.give(
+            self.push_input(
                 to,
                 Input::SnapshotReceived {
                     from,
                     message,
-                    image,
+                    image: snapshot,
                 },
             );
         }
-        self.give(from, Input::SnapshotSent { to: receiver, done });
+        self.push_input(from, Input::SnapshotSent { to: receiver, done });
     }
 }

@@ -20,26 +20,26 @@ pub(super) struct Tasks {
 struct Task {
     /// None once it has ended.
     future: Option<Pin<Box<dyn Future<Output = ()>>>>,
-    woken: Arc<Flag>,
-    marks: Rc<Marks>,
+    woken: Arc<WakeFlag>,
+    status: Rc<TaskStatus>,
 }
 
 /// What the cluster knows of a task.
 #[derive(Default)]
-pub(super) struct Marks {
+pub(super) struct TaskStatus {
     /// The test lets it stand still.
     is_paused: Cell<bool>,
     /// A drawn fault does.
     pub(super) is_stalled: Cell<bool>,
     pub(super) is_polled: Cell<bool>,
-    pub(super) has_ended: Cell<bool>,
+    pub(super) is_finished: Cell<bool>,
     /// The client that it has used last.
     pub(super) client: Cell<Option<usize>>,
 }
 
-struct Flag(AtomicBool);
+struct WakeFlag(AtomicBool);
 
-impl Wake for Flag {
+impl Wake for WakeFlag {
     fn wake(self: Arc<Self>) {
         self.0.store(true, Ordering::Relaxed);
     }
@@ -49,18 +49,18 @@ impl Tasks {
     pub(super) fn spawn(
         &mut self,
         future: Pin<Box<dyn Future<Output = ()>>>,
-    ) -> (TaskId, Rc<Marks>) {
-        let marks = Rc::new(Marks::default());
+    ) -> (TaskId, Rc<TaskStatus>) {
+        let status = Rc::new(TaskStatus::default());
         self.tasks.push(Task {
             future: Some(future),
-            woken: Arc::new(Flag(AtomicBool::new(true))),
-            marks: Rc::clone(&marks),
+            woken: Arc::new(WakeFlag(AtomicBool::new(true))),
+            status: Rc::clone(&status),
         });
-        (TaskId(self.tasks.len() - 1), marks)
+        (TaskId(self.tasks.len() - 1), status)
     }
 
     pub(super) fn pause(&mut self, task: TaskId, is_paused: bool) {
-        self.tasks[task.0].marks.is_paused.set(is_paused);
+        self.tasks[task.0].status.is_paused.set(is_paused);
     }
 
     /// Whether all have ended.
@@ -76,18 +76,18 @@ impl Tasks {
                 let Some(future) = &mut task.future else {
                     continue;
                 };
-                let marks = &task.marks;
-                let stands_still = marks.is_paused.get() || marks.is_stalled.get();
-                if stands_still || !task.woken.0.swap(false, Ordering::Relaxed) {
+                let status = &task.status;
+                let is_suspended = status.is_paused.get() || status.is_stalled.get();
+                if is_suspended || !task.woken.0.swap(false, Ordering::Relaxed) {
                     continue;
                 }
                 polled = true;
-                marks.is_polled.set(true);
+                status.is_polled.set(true);
                 let waker = Waker::from(Arc::clone(&task.woken));
-                let ended = future.as_mut().poll(&mut Context::from_waker(&waker));
-                marks.is_polled.set(false);
-                if ended.is_ready() {
-                    marks.has_ended.set(true);
+                let poll = future.as_mut().poll(&mut Context::from_waker(&waker));
+                status.is_polled.set(false);
+                if poll.is_ready() {
+                    status.is_finished.set(true);
                     task.future = None;
                 }
             }

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Range;
 
-use super::{Fault, Found, History, Is, Keys, Operation, Step};
+use super::{CompareCondition, History, HistoryError, Keys, Operation, Step, StepResult};
 
 /// A history in numbers.
 #[derive(Debug)]
@@ -16,12 +16,12 @@ pub(super) struct Compiled {
     /// The values by their numbers.
     pub(super) values: Vec<String>,
     /// Answered operations, in the order of their revisions; at one revision the write comes first.
-    pub(super) known: Vec<Known>,
-    pub(super) unknown: Vec<Unknown>,
+    pub(super) completed: Vec<Completed>,
+    pub(super) indeterminate: Vec<Indeterminate>,
     /// Revisions of answered writes.
-    pub(super) taken: BTreeSet<i64>,
+    pub(super) write_revisions: BTreeSet<i64>,
     /// What no answered write has written, as it was seen.
-    pub(super) shown: Shown,
+    pub(super) observed: ObservedWrites,
     /// Revisions that cannot be those of a write that nobody has seen: runs from and to, in order.
     blocked: Vec<(i64, i64)>,
     /// The number of the group that each key belongs to.
@@ -31,7 +31,7 @@ pub(super) struct Compiled {
 
 /// What was seen at revisions that no answered write has.
 #[derive(Debug, Default)]
-pub(super) struct Shown {
+pub(super) struct ObservedWrites {
     /// The value of a key that changed at this revision.
     pub(super) value_at: HashMap<(u32, i64), u32>,
     /// The revisions at which this key got this value.
@@ -41,7 +41,7 @@ pub(super) struct Shown {
 
 /// What an operation asks for.
 #[derive(Clone, Debug)]
-pub(super) struct Wanted {
+pub(super) struct CompiledRequest {
     /// Its place in the history.
     pub(super) operation: usize,
     pub(super) compares: Vec<(u32, Condition)>,
@@ -64,19 +64,19 @@ pub(super) enum Action {
 
 /// An answered operation.
 #[derive(Debug)]
-pub(super) struct Known {
-    pub(super) wanted: Wanted,
+pub(super) struct Completed {
+    pub(super) request: CompiledRequest,
     pub(super) began_ns: u64,
     pub(super) ended_ns: u64,
     pub(super) revision: i64,
     pub(super) succeeded: bool,
     pub(super) writes: bool,
     /// What each step of the chosen list found.
-    pub(super) results: Vec<Result>,
+    pub(super) results: Vec<ActionResult>,
 }
 
 #[derive(Clone, Debug)]
-pub(super) enum Result {
+pub(super) enum ActionResult {
     Put,
     /// (key, value, mod revision).
     Got(Vec<(u32, u32, i64)>),
@@ -85,20 +85,20 @@ pub(super) enum Result {
 
 /// An operation without an answer.
 #[derive(Debug)]
-pub(super) struct Unknown {
-    pub(super) wanted: Wanted,
+pub(super) struct Indeterminate {
+    pub(super) request: CompiledRequest,
     pub(super) began_ns: u64,
     /// It cannot have been done at this revision or before.
     pub(super) floor: i64,
     /// Operations of one kind are interchangeable: they differ at most in values that nobody has ever seen.
     pub(super) kind: u32,
     /// It touches one key, and nobody has seen a value of it.
-    pub(super) is_blind: bool,
+    pub(super) is_unobserved: bool,
 }
 
-impl Wanted {
+impl CompiledRequest {
     /// The keys that it looks at or changes.
-    pub(super) fn touched(&self) -> impl Iterator<Item = Range<u32>> + '_ {
+    pub(super) fn key_ranges(&self) -> impl Iterator<Item = Range<u32>> + '_ {
         let compared = self.compares.iter().map(|(key, _)| *key..*key + 1);
         let actions = self.success.iter().chain(&self.failure);
         compared.chain(actions.map(Action::keys))
@@ -115,96 +115,97 @@ impl Action {
 }
 
 impl Compiled {
-    pub(super) fn new(history: &History) -> std::result::Result<Self, Fault> {
-        let mut names = Names::of(history);
-        let (mut known, mut unknown) = (Vec::new(), Vec::new());
-        for (operation, asked) in history.0.iter().enumerate() {
-            let wanted = names.wanted(operation, asked);
-            let malformed = |reason: &str| Fault::Malformed {
+    pub(super) fn new(history: &History) -> Result<Self, HistoryError> {
+        let mut interner = Interner::of(history);
+        let (mut completed, mut indeterminate) = (Vec::new(), Vec::new());
+        for (operation, source) in history.0.iter().enumerate() {
+            let request = interner.compile_request(operation, source);
+            let malformed = |reason: &str| HistoryError::Malformed {
                 operation,
                 reason: reason.to_owned(),
             };
-            let Some(answer) = &asked.answer else {
+            let Some(response) = &source.answer else {
                 let writes = |action: &Action| !matches!(action, Action::Get(_));
-                let mut actions = wanted.success.iter().chain(&wanted.failure);
+                let mut actions = request.success.iter().chain(&request.failure);
                 if !actions.any(writes) {
                     continue; // It can have changed nothing.
                 }
-                unknown.push(Unknown {
-                    wanted,
-                    began_ns: asked.began_ns,
+                indeterminate.push(Indeterminate {
+                    request,
+                    began_ns: source.began_ns,
                     floor: 0,
                     kind: 0,
-                    is_blind: false,
+                    is_unobserved: false,
                 });
                 continue;
             };
-            let chosen = if answer.succeeded {
-                &wanted.success
+            let chosen = if response.succeeded {
+                &request.success
             } else {
-                &wanted.failure
+                &request.failure
             };
-            if chosen.len() != answer.results.len() {
+            if chosen.len() != response.results.len() {
                 return Err(malformed(
                     "the number of results differs from the number of steps",
                 ));
             }
-            if answer.ended_ns < asked.began_ns {
+            if response.ended_ns < source.began_ns {
                 return Err(malformed("its end time is before its start time"));
             }
-            if !answer.succeeded && wanted.compares.is_empty() {
+            if !response.succeeded && request.compares.is_empty() {
                 return Err(malformed(
                     "the transaction is marked as failed but has no comparisons",
                 ));
             }
             let results = chosen
                 .iter()
-                .zip(&answer.results)
-                .map(|(action, found)| names.result(action, found));
+                .zip(&response.results)
+                .map(|(action, found)| interner.result(action, found));
             let results: Option<Vec<_>> = results.collect();
             let results = results.ok_or_else(|| malformed("a result does not match its step"))?;
             let writes = results.iter().any(|result| match result {
-                Result::Put => true,
-                Result::Got(_) => false,
-                Result::Deleted(count) => *count > 0,
+                ActionResult::Put => true,
+                ActionResult::Got(_) => false,
+                ActionResult::Deleted(count) => *count > 0,
             });
-            known.push(Known {
-                wanted,
-                began_ns: asked.began_ns,
-                ended_ns: answer.ended_ns,
-                revision: answer.revision,
-                succeeded: answer.succeeded,
+            completed.push(Completed {
+                request,
+                began_ns: source.began_ns,
+                ended_ns: response.ended_ns,
+                revision: response.revision,
+                succeeded: response.succeeded,
                 writes,
                 results,
             });
         }
-        known.sort_by_key(|it: &Known| (it.revision, !it.writes, it.began_ns));
-        let taken = taken(&known)?;
-        let shown = Shown::of(&known, &taken);
-        set_kinds(&known, &mut unknown, &shown);
+        completed.sort_by_key(|it: &Completed| (it.revision, !it.writes, it.began_ns));
+        let write_revisions = collect_write_revisions(&completed)?;
+        let observed = ObservedWrites::of(&completed, &write_revisions);
+        set_kinds(&completed, &mut indeterminate, &observed);
         let mut compiled = Self {
-            group_of: vec![0; names.keys.len()],
+            group_of: vec![0; interner.keys.len()],
             groups: 0,
-            keys: names.keys,
-            values: names.values,
-            known,
-            unknown,
-            blocked: runs(taken.union(&shown.revisions)),
-            taken,
-            shown,
+            keys: interner.keys,
+            values: interner.values,
+            completed,
+            indeterminate,
+            blocked: consecutive_runs(write_revisions.union(&observed.revisions)),
+            write_revisions,
+            observed,
         };
-        compiled.group();
+        compiled.partition_keys();
         compiled.set_floors();
         Ok(compiled)
     }
 
-    /// What began after something had ended has no lower revision, and a higher one if it writes.
-    pub(super) fn check_real_time(&self) -> std::result::Result<(), Fault> {
-        let mut by_beginning: Vec<_> = self.known.iter().collect();
-        by_beginning.sort_by_key(|it| it.began_ns);
-        let mut ended = Ended::of(&self.known);
-        for it in by_beginning {
-            let Some(earlier) = ended.before(it.began_ns) else {
+    /// Checks real-time order: an operation must not return a lower revision than one that finished
+    /// before it started. A write must return a higher revision.
+    pub(super) fn check_real_time(&self) -> Result<(), HistoryError> {
+        let mut by_start: Vec<_> = self.completed.iter().collect();
+        by_start.sort_by_key(|it| it.began_ns);
+        let mut finished = FinishedCursor::of(&self.completed);
+        for it in by_start {
+            let Some(earlier) = finished.before(it.began_ns) else {
                 continue;
             };
             let before = earlier.revision;
@@ -214,9 +215,9 @@ impl Compiled {
                      had already returned revision {before}",
                     it.revision
                 );
-                return Err(Fault::Violation {
-                    operation: it.wanted.operation,
-                    other: Some(earlier.wanted.operation),
+                return Err(HistoryError::Violation {
+                    operation: it.request.operation,
+                    other: Some(earlier.request.operation),
                     reason,
                 });
             }
@@ -225,7 +226,7 @@ impl Compiled {
     }
 
     /// The first revision after this one that a write may have that nobody has seen.
-    pub(super) fn unseen_after(&self, revision: i64) -> i64 {
+    pub(super) fn next_free_revision(&self, revision: i64) -> i64 {
         let next = revision + 1;
         let run = self.blocked.partition_point(|(_, last)| *last < next);
         match self.blocked.get(run) {
@@ -235,25 +236,27 @@ impl Compiled {
     }
 
     fn set_floors(&mut self) {
-        self.unknown.sort_by_key(|it| it.began_ns);
-        let mut ended = Ended::of(&self.known);
-        for it in &mut self.unknown {
-            it.floor = ended.before(it.began_ns).map_or(0, |known| known.revision);
+        self.indeterminate.sort_by_key(|it| it.began_ns);
+        let mut finished = FinishedCursor::of(&self.completed);
+        for it in &mut self.indeterminate {
+            it.floor = finished
+                .before(it.began_ns)
+                .map_or(0, |completed| completed.revision);
         }
     }
 
     /// Keys that one operation touches, or that were seen to change at one revision, are judged together.
-    fn group(&mut self) {
-        let mut sets = Sets::new(self.keys.len());
-        let known = self.known.iter().map(|it| &it.wanted);
-        let unknown = self.unknown.iter().map(|it| &it.wanted);
+    fn partition_keys(&mut self) {
+        let mut sets = UnionFind::new(self.keys.len());
+        let completed = self.completed.iter().map(|it| &it.request);
+        let indeterminate = self.indeterminate.iter().map(|it| &it.request);
         // Ranges that cover a key and the next one, as what begins and ends there.
         let mut joins = vec![0_i64; self.keys.len() + 1];
-        for wanted in known.chain(unknown) {
-            let ranges = wanted.touched().filter(|keys| !keys.is_empty());
+        for request in completed.chain(indeterminate) {
+            let ranges = request.key_ranges().filter(|keys| !keys.is_empty());
             let mut first = None;
             for keys in ranges {
-                sets.join(*first.get_or_insert(keys.start), keys.start);
+                sets.union(*first.get_or_insert(keys.start), keys.start);
                 joins[keys.start as usize] += 1;
                 joins[keys.end as usize - 1] -= 1;
             }
@@ -262,21 +265,23 @@ impl Compiled {
         for key in 1..self.keys.len() as u32 {
             covering += joins[key as usize - 1];
             if covering > 0 {
-                sets.join(key - 1, key);
+                sets.union(key - 1, key);
             }
         }
         let mut first: HashMap<i64, u32> = HashMap::new();
-        for it in &self.known {
+        for it in &self.completed {
             for result in &it.results {
-                let Result::Got(found) = result else { continue };
+                let ActionResult::Got(found) = result else {
+                    continue;
+                };
                 for (key, _, revision) in found {
-                    sets.join(*first.entry(*revision).or_insert(*key), *key);
+                    sets.union(*first.entry(*revision).or_insert(*key), *key);
                 }
             }
         }
         let mut numbers: BTreeMap<u32, u32> = BTreeMap::new();
         for key in 0..self.keys.len() as u32 {
-            let root = sets.root(key);
+            let root = sets.find(key);
             let next = numbers.len() as u32;
             self.group_of[key as usize] = *numbers.entry(root).or_insert(next);
         }
@@ -284,102 +289,105 @@ impl Compiled {
     }
 }
 
-/// The revisions of answered writes.
-fn taken(known: &[Known]) -> std::result::Result<BTreeSet<i64>, Fault> {
-    let mut taken = BTreeSet::new();
-    let mut before: Option<&Known> = None;
-    for it in known.iter().filter(|it| it.writes) {
+/// Returns the revisions of the completed writes, or a violation if two writes share a revision.
+fn collect_write_revisions(completed: &[Completed]) -> Result<BTreeSet<i64>, HistoryError> {
+    let mut write_revisions = BTreeSet::new();
+    let mut before: Option<&Completed> = None;
+    for it in completed.iter().filter(|it| it.writes) {
         if let Some(other) = before.filter(|other| other.revision == it.revision) {
-            return Err(Fault::Violation {
-                operation: it.wanted.operation,
-                other: Some(other.wanted.operation),
+            return Err(HistoryError::Violation {
+                operation: it.request.operation,
+                other: Some(other.request.operation),
                 reason: format!("both operations wrote at revision {}", it.revision),
             });
         }
-        taken.insert(it.revision);
+        write_revisions.insert(it.revision);
         before = Some(it);
     }
-    Ok(taken)
+    Ok(write_revisions)
 }
 
-impl Shown {
-    fn of(known: &[Known], taken: &BTreeSet<i64>) -> Self {
-        let mut shown = Self::default();
-        for it in known {
+impl ObservedWrites {
+    fn of(completed: &[Completed], write_revisions: &BTreeSet<i64>) -> Self {
+        let mut observed = Self::default();
+        for it in completed {
             for result in &it.results {
-                let Result::Got(found) = result else { continue };
+                let ActionResult::Got(found) = result else {
+                    continue;
+                };
                 for (key, value, revision) in found {
-                    if taken.contains(revision) {
+                    if write_revisions.contains(revision) {
                         continue;
                     }
-                    shown.revisions.insert(*revision);
-                    shown.value_at.insert((*key, *revision), *value);
-                    let revisions = shown.revisions_of.entry((*key, *value)).or_default();
+                    observed.revisions.insert(*revision);
+                    observed.value_at.insert((*key, *revision), *value);
+                    let revisions = observed.revisions_of.entry((*key, *value)).or_default();
                     if !revisions.contains(revision) {
                         revisions.push(*revision);
                     }
                 }
             }
-            for (_, condition) in it.wanted.compares.iter().filter(|_| it.succeeded) {
+            for (_, condition) in it.request.compares.iter().filter(|_| it.succeeded) {
                 if let Condition::ModRevision(revision) = condition
                     && *revision > 0
-                    && !taken.contains(revision)
+                    && !write_revisions.contains(revision)
                 {
-                    shown.revisions.insert(*revision);
+                    observed.revisions.insert(*revision);
                 }
             }
         }
-        shown
+        observed
     }
 }
 
 /// Numbers the kinds of unknown operations.
-fn set_kinds(known: &[Known], unknown: &mut [Unknown], shown: &Shown) {
-    let mut matters: BTreeSet<u32> = shown.value_at.values().copied().collect();
-    let wanted = unknown.iter().map(|it| &it.wanted);
-    for wanted in known.iter().map(|it| &it.wanted).chain(wanted) {
-        matters.extend(
-            wanted
-                .compares
-                .iter()
-                .filter_map(|(_, condition)| match condition {
-                    Condition::Value(value) => Some(*value),
-                    Condition::ModRevision(_) => None,
-                }),
-        );
+fn set_kinds(
+    completed: &[Completed],
+    indeterminate: &mut [Indeterminate],
+    observed: &ObservedWrites,
+) {
+    let mut observed_values: BTreeSet<u32> = observed.value_at.values().copied().collect();
+    let request = indeterminate.iter().map(|it| &it.request);
+    for request in completed.iter().map(|it| &it.request).chain(request) {
+        observed_values.extend(request.compares.iter().filter_map(
+            |(_, condition)| match condition {
+                Condition::Value(value) => Some(*value),
+                Condition::ModRevision(_) => None,
+            },
+        ));
     }
-    let bare = |actions: &[Action]| -> Vec<Action> {
-        let bare = actions.iter().map(|action| match action {
-            Action::Put { key, value } if !matters.contains(value) => Action::Put {
+    let normalized = |actions: &[Action]| -> Vec<Action> {
+        let normalized = actions.iter().map(|action| match action {
+            Action::Put { key, value } if !observed_values.contains(value) => Action::Put {
                 key: *key,
                 value: u32::MAX,
             },
             other => other.clone(),
         });
-        bare.collect()
+        normalized.collect()
     };
     let mut kinds = HashMap::new();
-    for it in unknown {
-        let wanted = &it.wanted;
+    for it in indeterminate {
+        let request = &it.request;
         let kind = (
-            wanted.compares.clone(),
-            bare(&wanted.success),
-            bare(&wanted.failure),
+            request.compares.clone(),
+            normalized(&request.success),
+            normalized(&request.failure),
         );
-        let touched: BTreeSet<_> = wanted.touched().flatten().collect();
-        let matters = |action: &Action| match action {
-            Action::Put { value, .. } => matters.contains(value),
+        let touched: BTreeSet<_> = request.key_ranges().flatten().collect();
+        let observed_values = |action: &Action| match action {
+            Action::Put { value, .. } => observed_values.contains(value),
             _ => false,
         };
-        let mut actions = wanted.success.iter().chain(&wanted.failure);
-        it.is_blind = touched.len() == 1 && !actions.any(matters);
+        let mut actions = request.success.iter().chain(&request.failure);
+        it.is_unobserved = touched.len() == 1 && !actions.any(observed_values);
         let next = kinds.len() as u32;
         it.kind = *kinds.entry(kind).or_insert(next);
     }
 }
 
 /// Numbers in order, as runs from and to.
-fn runs<'a>(numbers: impl Iterator<Item = &'a i64>) -> Vec<(i64, i64)> {
+fn consecutive_runs<'a>(numbers: impl Iterator<Item = &'a i64>) -> Vec<(i64, i64)> {
     let mut runs: Vec<(i64, i64)> = Vec::new();
     for &number in numbers {
         match runs.last_mut() {
@@ -391,14 +399,14 @@ fn runs<'a>(numbers: impl Iterator<Item = &'a i64>) -> Vec<(i64, i64)> {
 }
 
 /// The answered operations by their end: the highest revision that had been answered by some time.
-struct Ended<'a> {
-    by_end: std::iter::Peekable<std::vec::IntoIter<&'a Known>>,
-    highest: Option<&'a Known>,
+struct FinishedCursor<'a> {
+    by_end: std::iter::Peekable<std::vec::IntoIter<&'a Completed>>,
+    highest: Option<&'a Completed>,
 }
 
-impl<'a> Ended<'a> {
-    fn of(known: &'a [Known]) -> Self {
-        let mut by_end: Vec<_> = known.iter().collect();
+impl<'a> FinishedCursor<'a> {
+    fn of(completed: &'a [Completed]) -> Self {
+        let mut by_end: Vec<_> = completed.iter().collect();
         by_end.sort_by_key(|it| it.ended_ns);
         Self {
             by_end: by_end.into_iter().peekable(),
@@ -407,7 +415,7 @@ impl<'a> Ended<'a> {
     }
 
     /// Of those that ended before this time, the one with the highest revision. Times must not go back.
-    fn before(&mut self, began_ns: u64) -> Option<&'a Known> {
+    fn before(&mut self, began_ns: u64) -> Option<&'a Completed> {
         while let Some(it) = self.by_end.next_if(|it| it.ended_ns < began_ns) {
             if self
                 .highest
@@ -421,13 +429,13 @@ impl<'a> Ended<'a> {
 }
 
 /// The numbers of keys and values.
-struct Names {
+struct Interner {
     keys: Vec<String>,
     values: Vec<String>,
     value_numbers: HashMap<String, u32>,
 }
 
-impl Names {
+impl Interner {
     fn of(history: &History) -> Self {
         let mut keys: BTreeSet<&str> = BTreeSet::new();
         for operation in &history.0 {
@@ -438,8 +446,12 @@ impl Names {
                     Step::Get(keys) | Step::Delete(keys) => &keys.key,
                 });
             }
-            for found in operation.answer.iter().flat_map(|answer| &answer.results) {
-                if let Found::Got(found) = found {
+            for found in operation
+                .answer
+                .iter()
+                .flat_map(|response| &response.results)
+            {
+                if let StepResult::Got(found) = found {
                     keys.extend(found.iter().map(|it| it.key.as_str()));
                 }
             }
@@ -452,7 +464,7 @@ impl Names {
     }
 
     fn key(&self, name: &str) -> u32 {
-        self.keys.partition_point(|known| known.as_str() < name) as u32
+        self.keys.partition_point(|key| key.as_str() < name) as u32
     }
 
     fn value(&mut self, value: &str) -> u32 {
@@ -474,20 +486,20 @@ impl Names {
         }
     }
 
-    fn wanted(&mut self, operation: usize, asked: &Operation) -> Wanted {
+    fn compile_request(&mut self, operation: usize, source: &Operation) -> CompiledRequest {
         let mut compares = Vec::new();
-        for compare in &asked.compares {
+        for compare in &source.compares {
             let condition = match &compare.is {
-                Is::ModRevision(revision) => Condition::ModRevision(*revision),
-                Is::Value(value) => Condition::Value(self.value(value)),
+                CompareCondition::ModRevision(revision) => Condition::ModRevision(*revision),
+                CompareCondition::Value(value) => Condition::Value(self.value(value)),
             };
             compares.push((self.key(&compare.key), condition));
         }
-        Wanted {
+        CompiledRequest {
             operation,
             compares,
-            success: self.actions(&asked.success),
-            failure: self.actions(&asked.failure),
+            success: self.actions(&source.success),
+            failure: self.actions(&source.failure),
         }
     }
 
@@ -507,11 +519,13 @@ impl Names {
     }
 
     /// `None` if the result is one of another step.
-    fn result(&mut self, action: &Action, found: &Found) -> Option<Result> {
+    fn result(&mut self, action: &Action, found: &StepResult) -> Option<ActionResult> {
         Some(match (action, found) {
-            (Action::Put { .. }, Found::Put) => Result::Put,
-            (Action::Delete(_), Found::Deleted(count)) if *count >= 0 => Result::Deleted(*count),
-            (Action::Get(keys), Found::Got(found)) => {
+            (Action::Put { .. }, StepResult::Put) => ActionResult::Put,
+            (Action::Delete(_), StepResult::Deleted(count)) if *count >= 0 => {
+                ActionResult::Deleted(*count)
+            }
+            (Action::Get(keys), StepResult::Got(found)) => {
                 let mut got = Vec::new();
                 for it in found {
                     let key = self.key(&it.key);
@@ -521,7 +535,7 @@ impl Names {
                     }
                     got.push((key, self.value(&it.value), it.mod_revision));
                 }
-                Result::Got(got)
+                ActionResult::Got(got)
             }
             _ => return None,
         })
@@ -529,14 +543,14 @@ impl Names {
 }
 
 /// Sets of keys that grow together.
-struct Sets(Vec<u32>);
+struct UnionFind(Vec<u32>);
 
-impl Sets {
+impl UnionFind {
     fn new(keys: usize) -> Self {
         Self((0..keys as u32).collect())
     }
 
-    fn root(&mut self, key: u32) -> u32 {
+    fn find(&mut self, key: u32) -> u32 {
         let mut at = key;
         while self.0[at as usize] != at {
             let above = self.0[at as usize];
@@ -546,8 +560,8 @@ impl Sets {
         at
     }
 
-    fn join(&mut self, one: u32, other: u32) {
-        let (one, other) = (self.root(one), self.root(other));
+    fn union(&mut self, one: u32, other: u32) {
+        let (one, other) = (self.find(one), self.find(other));
         self.0[one.max(other) as usize] = one.min(other);
     }
 }

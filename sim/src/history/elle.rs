@@ -9,29 +9,33 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-use super::{Answer, Found, History, Is, Keys, Operation, Step};
+use super::{CompareCondition, History, Keys, Operation, OperationResponse, Step, StepResult};
 
 /// Between the numbers of the processes that a client is in turn: one ends with each operation that nobody answers.
-const PROCESSES: u64 = 100_000;
+const PROCESS_ID_STRIDE: u64 = 100_000;
 
 /// A history as Elle's operations.
 pub fn write_elle(history: &History) -> String {
-    let known = Known::of(history);
+    let key_index = KeyIndex::of(history);
     let mut events = Vec::new();
     for (number, operation) in history.0.iter().enumerate() {
-        let asked = known.micro_operations(number, operation, None);
-        if asked.is_empty() {
+        let invoked = key_index.micro_operations(number, operation, None);
+        if invoked.is_empty() {
             continue;
         }
-        events.push((operation.began_ns, 0, number, ":invoke", asked.clone()));
+        events.push((operation.began_ns, 0, number, ":invoke", invoked.clone()));
         // What nobody answers may happen until the end.
         events.push(match &operation.answer {
-            None => (u64::MAX, 1, number, ":info", asked),
-            Some(answer) => {
-                let done = known.micro_operations(number, operation, Some(answer));
-                let kind = if done.is_empty() { ":fail" } else { ":ok" };
-                let done = if done.is_empty() { asked } else { done };
-                (answer.ended_ns, 1, number, kind, done)
+            None => (u64::MAX, 1, number, ":info", invoked),
+            Some(response) => {
+                let micro_ops = key_index.micro_operations(number, operation, Some(response));
+                let kind = if micro_ops.is_empty() { ":fail" } else { ":ok" };
+                let micro_ops = if micro_ops.is_empty() {
+                    invoked
+                } else {
+                    micro_ops
+                };
+                (response.ended_ns, 1, number, kind, micro_ops)
             }
         });
     }
@@ -56,54 +60,57 @@ pub fn write_elle(history: &History) -> String {
 fn processes(history: &History) -> Vec<u64> {
     let mut order: Vec<_> = (0..history.0.len()).collect();
     order.sort_by_key(|number| history.0[*number].began_ns);
-    let mut lost: BTreeMap<u64, u64> = BTreeMap::new();
+    let mut indeterminate_count: BTreeMap<u64, u64> = BTreeMap::new();
     let mut processes = vec![0; order.len()];
     for number in order {
         let operation = &history.0[number];
-        let lost = lost.entry(operation.client).or_default();
-        processes[number] = operation.client + *lost * PROCESSES;
-        *lost += u64::from(operation.answer.is_none());
+        let indeterminate_count = indeterminate_count.entry(operation.client).or_default();
+        processes[number] = operation.client + *indeterminate_count * PROCESS_ID_STRIDE;
+        *indeterminate_count += u64::from(operation.answer.is_none());
     }
     processes
 }
 
 /// What the history as a whole says of its keys.
-struct Known<'a> {
+struct KeyIndex<'a> {
     keys: BTreeSet<&'a str>,
     /// The values by key and revision.
     values: BTreeMap<(&'a str, i64), &'a str>,
     /// When a key may first have been deleted.
-    deleted: BTreeMap<&'a str, u64>,
+    first_delete_ns: BTreeMap<&'a str, u64>,
 }
 
-impl<'a> Known<'a> {
+impl<'a> KeyIndex<'a> {
     fn of(history: &'a History) -> Self {
-        let mut known = Self {
+        let mut index = Self {
             keys: BTreeSet::new(),
             values: BTreeMap::new(),
-            deleted: BTreeMap::new(),
+            first_delete_ns: BTreeMap::new(),
         };
         let steps = |operation: &'a Operation| operation.success.iter().chain(&operation.failure);
         for operation in &history.0 {
             for step in steps(operation) {
-                known.keys.insert(match step {
+                index.keys.insert(match step {
                     Step::Put { key, .. } => key,
                     Step::Get(keys) | Step::Delete(keys) => &keys.key,
                 });
             }
-            let Some(answer) = &operation.answer else {
+            let Some(response) = &operation.answer else {
                 continue;
             };
-            for (step, found) in chosen(operation, answer).iter().zip(&answer.results) {
+            for (step, found) in executed_branch(operation, response)
+                .iter()
+                .zip(&response.results)
+            {
                 match (step, found) {
                     (Step::Put { key, value }, _) => {
-                        known.values.insert((key, answer.revision), value);
+                        index.values.insert((key, response.revision), value);
                     }
-                    (_, Found::Got(kvs)) => {
-                        known.keys.extend(kvs.iter().map(|kv| kv.key.as_str()));
+                    (_, StepResult::Got(kvs)) => {
+                        index.keys.extend(kvs.iter().map(|kv| kv.key.as_str()));
                         let values = kvs.iter();
                         let values = values.map(|kv| ((&*kv.key, kv.mod_revision), &*kv.value));
-                        known.values.extend(values);
+                        index.values.extend(values);
                     }
                     _ => {}
                 }
@@ -112,17 +119,20 @@ impl<'a> Known<'a> {
         for operation in &history.0 {
             for step in steps(operation) {
                 let Step::Delete(keys) = step else { continue };
-                let deleted: Vec<_> = known.within(keys).collect();
+                let deleted: Vec<_> = index.keys_in(keys).collect();
                 for key in deleted {
-                    let first = known.deleted.entry(key).or_insert(operation.began_ns);
+                    let first = index
+                        .first_delete_ns
+                        .entry(key)
+                        .or_insert(operation.began_ns);
                     *first = (*first).min(operation.began_ns);
                 }
             }
         }
-        known
+        index
     }
 
-    fn within(&self, keys: &'a Keys) -> impl Iterator<Item = &'a str> {
+    fn keys_in(&self, keys: &'a Keys) -> impl Iterator<Item = &'a str> {
         let is_in = |key: &&str| match keys.range_end.as_deref() {
             None => *key == keys.key,
             Some("\0") => **key >= *keys.key,
@@ -136,62 +146,64 @@ impl<'a> Known<'a> {
         &self,
         number: usize,
         operation: &'a Operation,
-        answer: Option<&Answer>,
+        response: Option<&OperationResponse>,
     ) -> Vec<String> {
         let read = |key: &str, value: Option<&str>| {
-            let value = value.map_or_else(|| "nil".to_owned(), text);
-            format!("[:r {} {value}]", text(key))
+            let value = value.map_or_else(|| "nil".to_owned(), edn_string);
+            format!("[:r {} {value}]", edn_string(key))
         };
-        let mut done = Vec::new();
+        let mut micro_ops = Vec::new();
         for compare in &operation.compares {
-            let Is::ModRevision(revision) = &compare.is else {
+            let CompareCondition::ModRevision(revision) = &compare.is else {
                 continue;
             };
-            let seen = self.values.get(&(compare.key.as_str(), *revision));
-            if answer.is_none_or(|answer| answer.succeeded) && seen.is_some() {
-                let seen = seen.filter(|_| answer.is_some());
-                done.push(read(&compare.key, seen.copied()));
+            let value_read = self.values.get(&(compare.key.as_str(), *revision));
+            if response.is_none_or(|response| response.succeeded) && value_read.is_some() {
+                let value_read = value_read.filter(|_| response.is_some());
+                micro_ops.push(read(&compare.key, value_read.copied()));
             }
         }
-        let steps = answer.map_or(&operation.success, |answer| chosen(operation, answer));
-        for (place, step) in steps.iter().enumerate() {
+        let steps = response.map_or(&operation.success, |response| {
+            executed_branch(operation, response)
+        });
+        for (step_index, step) in steps.iter().enumerate() {
             match step {
                 Step::Put { key, value } => {
-                    done.push(format!("[:w {} {}]", text(key), text(value)));
+                    micro_ops.push(format!("[:w {} {}]", edn_string(key), edn_string(value)));
                 }
-                Step::Delete(keys) => done.extend(self.within(keys).map(|key| {
-                    let nobody = format!("deleted by {number}.{place}");
-                    format!("[:w {} {}]", text(key), text(&nobody))
+                Step::Delete(keys) => micro_ops.extend(self.keys_in(keys).map(|key| {
+                    let tombstone = format!("deleted by {number}.{step_index}");
+                    format!("[:w {} {}]", edn_string(key), edn_string(&tombstone))
                 })),
                 Step::Get(keys) => {
-                    let found = answer.and_then(|answer| answer.results.get(place));
-                    for key in self.within(keys) {
-                        let Some(Found::Got(kvs)) = found else {
-                            done.push(read(key, None));
+                    let found = response.and_then(|response| response.results.get(step_index));
+                    for key in self.keys_in(keys) {
+                        let Some(StepResult::Got(kvs)) = found else {
+                            micro_ops.push(read(key, None));
                             continue;
                         };
                         let value = kvs.iter().find(|kv| kv.key == key);
-                        let deleted = self.deleted.get(key);
-                        let ended_ns = answer.map_or(0, |answer| answer.ended_ns);
+                        let deleted = self.first_delete_ns.get(key);
+                        let ended_ns = response.map_or(0, |response| response.ended_ns);
                         if value.is_some() || deleted.is_none_or(|began_ns| *began_ns > ended_ns) {
-                            done.push(read(key, value.map(|kv| &*kv.value)));
+                            micro_ops.push(read(key, value.map(|kv| &*kv.value)));
                         }
                     }
                 }
             }
         }
-        done
+        micro_ops
     }
 }
 
-fn chosen<'a>(operation: &'a Operation, answer: &Answer) -> &'a Vec<Step> {
-    match answer.succeeded {
+fn executed_branch<'a>(operation: &'a Operation, response: &OperationResponse) -> &'a Vec<Step> {
+    match response.succeeded {
         true => &operation.success,
         false => &operation.failure,
     }
 }
 
 /// A text as EDN has it: the escapes are those of JSON.
-fn text(text: &str) -> String {
+fn edn_string(text: &str) -> String {
     Value::from(text).to_string()
 }

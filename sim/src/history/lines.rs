@@ -5,7 +5,10 @@ use std::io::BufRead;
 
 use serde_json::{Map, Value, json};
 
-use super::{Answer, Compare, Found, History, Is, KeyValue, Keys, Operation, Step};
+use super::{
+    Compare, CompareCondition, History, KeyValue, Keys, Operation, OperationResponse, Step,
+    StepResult,
+};
 
 /// A line that cannot be read.
 #[derive(Debug)]
@@ -33,7 +36,7 @@ pub fn read_lines(input: impl BufRead) -> Result<(History, Vec<usize>), LineErro
         }
         let value: Value = serde_json::from_str(&text).map_err(|error| fail(error.to_string()))?;
         let fields = Fields::of(&value, "the line").map_err(fail)?;
-        operations.push(operation(fields).map_err(fail)?);
+        operations.push(parse_operation(fields).map_err(fail)?);
         lines.push(line);
     }
     Ok((History(operations), lines))
@@ -46,21 +49,23 @@ pub fn write_line(operation: &Operation) -> String {
     let is_plain = operation.compares.is_empty() && operation.failure.is_empty();
     match &operation.success[..] {
         [step] if is_plain => {
-            let (name, value) = step_out(step);
+            let (name, value) = step_to_json(step);
             fields.insert(name.to_owned(), value);
         }
         _ => {
-            fields.insert("txn".to_owned(), txn_out(operation));
+            fields.insert("txn".to_owned(), txn_to_json(operation));
         }
     }
-    if let Some(answer) = &operation.answer {
-        fields.insert("ended_ns".to_owned(), json!(answer.ended_ns));
-        fields.insert("revision".to_owned(), json!(answer.revision));
-        match &answer.results[..] {
-            [found] if !fields.contains_key("txn") => fields.extend(found_out(found)),
+    if let Some(response) = &operation.answer {
+        fields.insert("ended_ns".to_owned(), json!(response.ended_ns));
+        fields.insert("revision".to_owned(), json!(response.revision));
+        match &response.results[..] {
+            [found] if !fields.contains_key("txn") => fields.extend(result_to_json(found)),
             results => {
-                let results = results.iter().map(|found| Value::Object(found_out(found)));
-                fields.insert("succeeded".to_owned(), json!(answer.succeeded));
+                let results = results
+                    .iter()
+                    .map(|found| Value::Object(result_to_json(found)));
+                fields.insert("succeeded".to_owned(), json!(response.succeeded));
                 fields.insert("results".to_owned(), results.collect());
             }
         }
@@ -69,14 +74,16 @@ pub fn write_line(operation: &Operation) -> String {
 }
 
 /// What an operation asks for, as a transaction.
-pub(super) fn txn_out(operation: &Operation) -> Value {
+pub(super) fn txn_to_json(operation: &Operation) -> Value {
     let compares = operation.compares.iter().map(|compare| match &compare.is {
-        Is::ModRevision(revision) => json!({"key": compare.key, "mod_revision": revision}),
-        Is::Value(value) => json!({"key": compare.key, "value": value}),
+        CompareCondition::ModRevision(revision) => {
+            json!({"key": compare.key, "mod_revision": revision})
+        }
+        CompareCondition::Value(value) => json!({"key": compare.key, "value": value}),
     });
     let steps = |steps: &[Step]| -> Vec<_> {
         let one = |step| {
-            let (name, value) = step_out(step);
+            let (name, value) = step_to_json(step);
             json!({name: value})
         };
         steps.iter().map(one).collect()
@@ -89,33 +96,33 @@ pub(super) fn txn_out(operation: &Operation) -> Value {
 }
 
 /// What came back of a transaction.
-pub(super) fn answer_out(answer: &Answer) -> Value {
-    let results = answer.results.iter();
-    let results = results.map(|found| Value::Object(found_out(found)));
+pub(super) fn response_to_json(response: &OperationResponse) -> Value {
+    let results = response.results.iter();
+    let results = results.map(|found| Value::Object(result_to_json(found)));
     json!({
-        "revision": answer.revision,
-        "succeeded": answer.succeeded,
+        "revision": response.revision,
+        "succeeded": response.succeeded,
         "results": results.collect::<Vec<_>>(),
     })
 }
 
-fn step_out(step: &Step) -> (&'static str, Value) {
+fn step_to_json(step: &Step) -> (&'static str, Value) {
     let keys = |keys: &Keys| match &keys.range_end {
         None => json!({"key": keys.key}),
         Some(end) => json!({"key": keys.key, "range_end": end}),
     };
     match step {
         Step::Put { key, value } => ("put", json!({"key": key, "value": value})),
-        Step::Get(wanted) => ("get", keys(wanted)),
-        Step::Delete(wanted) => ("delete", keys(wanted)),
+        Step::Get(target) => ("get", keys(target)),
+        Step::Delete(target) => ("delete", keys(target)),
     }
 }
 
-fn found_out(found: &Found) -> Map<String, Value> {
+fn result_to_json(found: &StepResult) -> Map<String, Value> {
     let (name, value) = match found {
-        Found::Put => return Map::new(),
-        Found::Deleted(count) => ("deleted", json!(count)),
-        Found::Got(kvs) => {
+        StepResult::Put => return Map::new(),
+        StepResult::Deleted(count) => ("deleted", json!(count)),
+        StepResult::Got(kvs) => {
             let kvs = kvs.iter().map(
                 |kv| json!({"key": kv.key, "value": kv.value, "mod_revision": kv.mod_revision}),
             );
@@ -127,17 +134,17 @@ fn found_out(found: &Found) -> Map<String, Value> {
 
 /// The fields of an object, taken one by one: what is left over is a mistake.
 struct Fields<'a> {
-    what: &'a str,
+    context: &'a str,
     object: &'a Map<String, Value>,
     taken: Vec<&'a str>,
 }
 
 impl<'a> Fields<'a> {
-    fn of(value: &'a Value, what: &'a str) -> Result<Self, String> {
+    fn of(value: &'a Value, context: &'a str) -> Result<Self, String> {
         let object = value.as_object();
         Ok(Self {
-            what,
-            object: object.ok_or_else(|| format!("{what} must be an object"))?,
+            context,
+            object: object.ok_or_else(|| format!("{context} must be an object"))?,
             taken: Vec::new(),
         })
     }
@@ -147,68 +154,68 @@ impl<'a> Fields<'a> {
         self.object.get(name).filter(|value| !value.is_null())
     }
 
-    fn want<T>(
+    fn require<T>(
         &mut self,
         name: &'a str,
         kind: &str,
         read: impl Fn(&'a Value) -> Option<T>,
     ) -> Result<T, String> {
-        let what = self.what;
+        let context = self.context;
         let value = self.take(name);
-        let value = value.ok_or_else(|| format!("{what} is missing the field {name:?}"))?;
-        read(value).ok_or_else(|| format!("the field {name:?} in {what} must be {kind}"))
+        let value = value.ok_or_else(|| format!("{context} is missing the field {name:?}"))?;
+        read(value).ok_or_else(|| format!("the field {name:?} in {context} must be {kind}"))
     }
 
     fn text(&mut self, name: &'a str) -> Result<String, String> {
-        self.want(name, "a string", |value| value.as_str().map(str::to_owned))
+        self.require(name, "a string", |value| value.as_str().map(str::to_owned))
     }
 
     fn time(&mut self, name: &'a str) -> Result<u64, String> {
-        self.want(name, "a number of nanoseconds", Value::as_u64)
+        self.require(name, "a number of nanoseconds", Value::as_u64)
     }
 
     fn number(&mut self, name: &'a str) -> Result<i64, String> {
-        self.want(name, "a number", Value::as_i64)
+        self.require(name, "a number", Value::as_i64)
     }
 
     fn list(&mut self, name: &'a str) -> Result<&'a [Value], String> {
-        self.want(name, "a list", |value| value.as_array().map(Vec::as_slice))
+        self.require(name, "a list", |value| value.as_array().map(Vec::as_slice))
     }
 
-    fn end(self) -> Result<(), String> {
+    fn finish(self) -> Result<(), String> {
         let mut names = self.object.keys().map(String::as_str);
         match names.find(|name| !self.taken.contains(name)) {
-            Some(name) => Err(format!("{} has an unknown field {name:?}", self.what)),
+            Some(name) => Err(format!("{} has an unknown field {name:?}", self.context)),
             None => Ok(()),
         }
     }
 }
 
-fn operation(mut fields: Fields<'_>) -> Result<Operation, String> {
+fn parse_operation(mut fields: Fields<'_>) -> Result<Operation, String> {
     let client = match fields.take("client") {
         None => 0,
         Some(value) => value.as_u64().ok_or("\"client\" must be a number")?,
     };
     let began_ns = fields.time("began_ns")?;
-    let plain = step(&mut fields)?;
+    let plain = parse_step(&mut fields)?;
     let txn = fields.take("txn");
-    let asked = match (plain, txn) {
+    let request = match (plain, txn) {
         (Some(step), None) => Operation::of(client, began_ns, step),
         (None, Some(txn)) => Operation {
             client,
             began_ns,
-            ..transaction(txn)?
+            ..parse_txn(txn)?
         },
         _ => return Err("the line must have one of put, get, delete and txn".to_owned()),
     };
-    let answer = match fields.take("ended_ns") {
+    let response = match fields.take("ended_ns") {
         None => None,
         Some(_) if txn.is_some() => {
-            let succeeded = fields.want("succeeded", "true or false", Value::as_bool)?;
+            let succeeded = fields.require("succeeded", "true or false", Value::as_bool)?;
             let chosen = if succeeded {
-                &asked.success
+                &request.success
             } else {
-                &asked.failure
+                &request.failure
             };
             let results = fields.list("results")?;
             if results.len() != chosen.len() {
@@ -219,24 +226,31 @@ fn operation(mut fields: Fields<'_>) -> Result<Operation, String> {
             }
             let results = chosen.iter().zip(results).map(|(step, result)| {
                 let mut result = Fields::of(result, "a result")?;
-                let found = found(step, &mut result)?;
-                result.end()?;
+                let found = parse_result(step, &mut result)?;
+                result.finish()?;
                 Ok(found)
             });
             let results = results.collect::<Result<Vec<_>, String>>()?;
-            Some(answer(&mut fields, succeeded, results)?)
+            Some(parse_response(&mut fields, succeeded, results)?)
         }
         Some(_) => {
-            let results = vec![found(&asked.success[0], &mut fields)?];
-            Some(answer(&mut fields, true, results)?)
+            let results = vec![parse_result(&request.success[0], &mut fields)?];
+            Some(parse_response(&mut fields, true, results)?)
         }
     };
-    fields.end()?;
-    Ok(Operation { answer, ..asked })
+    fields.finish()?;
+    Ok(Operation {
+        answer: response,
+        ..request
+    })
 }
 
-fn answer(fields: &mut Fields<'_>, succeeded: bool, results: Vec<Found>) -> Result<Answer, String> {
-    Ok(Answer {
+fn parse_response(
+    fields: &mut Fields<'_>,
+    succeeded: bool,
+    results: Vec<StepResult>,
+) -> Result<OperationResponse, String> {
+    Ok(OperationResponse {
         ended_ns: fields.time("ended_ns")?,
         revision: fields.number("revision")?,
         succeeded,
@@ -244,10 +258,10 @@ fn answer(fields: &mut Fields<'_>, succeeded: bool, results: Vec<Found>) -> Resu
     })
 }
 
-fn found(step: &Step, fields: &mut Fields<'_>) -> Result<Found, String> {
+fn parse_result(step: &Step, fields: &mut Fields<'_>) -> Result<StepResult, String> {
     Ok(match step {
-        Step::Put { .. } => Found::Put,
-        Step::Delete(_) => Found::Deleted(fields.number("deleted")?),
+        Step::Put { .. } => StepResult::Put,
+        Step::Delete(_) => StepResult::Deleted(fields.number("deleted")?),
         Step::Get(_) => {
             let kvs = fields.list("kvs")?.iter().map(|kv| {
                 let mut kv = Fields::of(kv, "an item of \"kvs\"")?;
@@ -256,30 +270,33 @@ fn found(step: &Step, fields: &mut Fields<'_>) -> Result<Found, String> {
                     value: kv.text("value")?,
                     mod_revision: kv.number("mod_revision")?,
                 };
-                kv.end()?;
+                kv.finish()?;
                 Ok(read)
             });
-            Found::Got(kvs.collect::<Result<_, String>>()?)
+            StepResult::Got(kvs.collect::<Result<_, String>>()?)
         }
     })
 }
 
-fn transaction(txn: &Value) -> Result<Operation, String> {
+fn parse_txn(txn: &Value) -> Result<Operation, String> {
     let mut txn = Fields::of(txn, "\"txn\"")?;
     let compares = txn.list("compare")?.iter().map(|compare| {
         let mut compare = Fields::of(compare, "an item of \"compare\"")?;
         let key = compare.text("key")?;
         let is = if compare.object.contains_key("value") {
-            Is::Value(compare.text("value")?)
+            CompareCondition::Value(compare.text("value")?)
         } else {
-            Is::ModRevision(compare.number("mod_revision")?)
+            CompareCondition::ModRevision(compare.number("mod_revision")?)
         };
-        compare.end()?;
+        compare.finish()?;
         Ok(Compare { key, is })
     });
     let compares = compares.collect::<Result<_, String>>()?;
-    let (success, failure) = (steps(txn.list("success")?)?, steps(txn.list("failure")?)?);
-    txn.end()?;
+    let (success, failure) = (
+        parse_steps(txn.list("success")?)?,
+        parse_steps(txn.list("failure")?)?,
+    );
+    txn.finish()?;
     Ok(Operation {
         client: 0,
         began_ns: 0,
@@ -290,17 +307,17 @@ fn transaction(txn: &Value) -> Result<Operation, String> {
     })
 }
 
-fn steps(list: &[Value]) -> Result<Vec<Step>, String> {
+fn parse_steps(list: &[Value]) -> Result<Vec<Step>, String> {
     let one = |value| {
         let mut fields = Fields::of(value, "a step")?;
-        let step = step(&mut fields)?;
-        fields.end()?;
+        let step = parse_step(&mut fields)?;
+        fields.finish()?;
         step.ok_or_else(|| "a step must have one of put, get and delete".to_owned())
     };
     list.iter().map(one).collect()
 }
 
-fn step(fields: &mut Fields<'_>) -> Result<Option<Step>, String> {
+fn parse_step(fields: &mut Fields<'_>) -> Result<Option<Step>, String> {
     let mut found = None;
     for name in ["put", "get", "delete"] {
         let Some(value) = fields.take(name) else {
@@ -324,7 +341,7 @@ fn step(fields: &mut Fields<'_>) -> Result<Option<Step>, String> {
                 Step::Delete(keys)
             }
         });
-        fields.end()?;
+        fields.finish()?;
     }
     Ok(found)
 }

@@ -22,6 +22,7 @@ mod lines;
 mod porcupine;
 mod search;
 mod state;
+pub use crate::compat::history::*;
 #[cfg(test)]
 mod tests;
 
@@ -52,7 +53,7 @@ pub struct Operation {
     /// What was wanted if a condition fails.
     pub failure: Vec<Step>,
     /// What came back; `None` if nothing did, or nothing that says whether it happened.
-    pub answer: Option<Answer>,
+    pub answer: Option<OperationResponse>,
 }
 
 /// A condition on one key.
@@ -61,12 +62,12 @@ pub struct Compare {
     /// The key.
     pub key: String,
     /// What it must be.
-    pub is: Is,
+    pub is: CompareCondition,
 }
 
 /// What a key must be.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Is {
+pub enum CompareCondition {
     /// Last changed at this revision; 0 is absent.
     ModRevision(i64),
     /// There, with this value.
@@ -100,7 +101,7 @@ pub struct Keys {
 
 /// What came back.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Answer {
+pub struct OperationResponse {
     /// When.
     pub ended_ns: u64,
     /// The revision in its header.
@@ -108,12 +109,12 @@ pub struct Answer {
     /// Whether the conditions held.
     pub succeeded: bool,
     /// What each step did.
-    pub results: Vec<Found>,
+    pub results: Vec<StepResult>,
 }
 
 /// What a step did.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Found {
+pub enum StepResult {
     /// It put.
     Put,
     /// It read all of these, in the order of their keys.
@@ -135,7 +136,7 @@ pub struct KeyValue {
 
 /// How much was compared.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Compared {
+pub struct CheckStats {
     /// Answered operations that wrote.
     pub writes: usize,
     /// Answered operations that did not.
@@ -154,7 +155,7 @@ pub struct Compared {
 
 /// Why a history was not found linearizable.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Fault {
+pub enum HistoryError {
     /// It is not.
     Violation {
         /// The operation (from 0) that cannot be explained.
@@ -178,7 +179,7 @@ pub enum Fault {
     },
 }
 
-impl std::fmt::Display for Fault {
+impl std::fmt::Display for HistoryError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Violation {
@@ -206,12 +207,12 @@ impl std::fmt::Display for Fault {
 impl History {
     /// Whether there is an order of its operations that a single store could have carried them out in, with these
     /// revisions, such that what had ended before something else began comes before it.
-    pub fn judge(&self) -> Result<Compared, Fault> {
-        self.judge_within(STEPS_MAX)
+    pub fn check(&self) -> Result<CheckStats, HistoryError> {
+        self.check_with_limit(STEPS_MAX)
     }
 
     /// The same with another limit on the search.
-    pub fn judge_within(&self, steps_max: u64) -> Result<Compared, Fault> {
+    pub fn check_with_limit(&self, steps_max: u64) -> Result<CheckStats, HistoryError> {
         let compiled = Compiled::new(self)?;
         compiled.check_real_time()?;
         search::search(&compiled, steps_max)
@@ -248,8 +249,8 @@ impl Operation {
     }
 
     /// With its answer.
-    pub fn answered(mut self, ended_ns: u64, revision: i64, results: Vec<Found>) -> Self {
-        self.answer = Some(Answer {
+    pub fn with_response(mut self, ended_ns: u64, revision: i64, results: Vec<StepResult>) -> Self {
+        self.answer = Some(OperationResponse {
             ended_ns,
             revision,
             succeeded: true,

@@ -7,32 +7,32 @@
 use serde_json::{Value, json};
 
 use super::compile::Compiled;
-use super::lines::{answer_out, txn_out};
-use super::{Fault, History};
+use super::lines::{response_to_json, txn_to_json};
+use super::{History, HistoryError};
 
 /// A history as Porcupine's operations, or what makes no sense in it.
-pub fn write_porcupine(history: &History) -> Result<String, Fault> {
+pub fn write_porcupine(history: &History) -> Result<String, HistoryError> {
     let compiled = Compiled::new(history)?;
     let times = history.0.iter().map(|operation| {
-        let answer = operation.answer.as_ref();
-        answer.map_or(operation.began_ns, |answer| answer.ended_ns)
+        let response = operation.answer.as_ref();
+        response.map_or(operation.began_ns, |response| response.ended_ns)
     });
     let after_all = times.max().unwrap_or(0) + 1;
-    let known = compiled.known.iter().map(|it| &it.wanted);
-    let unknown = compiled.unknown.iter().map(|it| &it.wanted);
+    let completed = compiled.completed.iter().map(|it| &it.request);
+    let indeterminate = compiled.indeterminate.iter().map(|it| &it.request);
     // Unanswered reads are among neither of them.
-    let mut wanted: Vec<_> = known.chain(unknown).collect();
-    wanted.sort_by_key(|wanted| wanted.operation);
-    let operations = wanted.into_iter().filter_map(|wanted| {
-        let key = wanted.touched().find(|keys| !keys.is_empty())?.start;
-        let operation = &history.0[wanted.operation];
-        let answer = operation.answer.as_ref();
+    let mut request: Vec<_> = completed.chain(indeterminate).collect();
+    request.sort_by_key(|request| request.operation);
+    let operations = request.into_iter().filter_map(|request| {
+        let key = request.key_ranges().find(|keys| !keys.is_empty())?.start;
+        let operation = &history.0[request.operation];
+        let response = operation.answer.as_ref();
         Some(json!({
             "ClientId": operation.client,
             "Call": operation.began_ns,
-            "Return": answer.map_or(after_all, |answer| answer.ended_ns),
-            "Input": txn_out(operation),
-            "Output": answer.map(answer_out),
+            "Return": response.map_or(after_all, |response| response.ended_ns),
+            "Input": txn_to_json(operation),
+            "Output": response.map(response_to_json),
             "Metadata": compiled.group_of[key as usize],
         }))
     });

@@ -12,12 +12,12 @@
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::ops::Range;
 
-use super::compile::{Action, Compiled, Condition, Known, Result as Found};
+use super::compile::{Action, ActionResult as Found, Compiled, Completed, Condition};
 use super::state::{ABSENT, State};
-use super::{Compared, Fault};
+use super::{CheckStats, HistoryError};
 
 /// Unknown writes that are supposed at most to explain one answer.
-const SUPPOSED_MAX: u32 = 8;
+const ASSUMED_WRITES_MAX: u32 = 8;
 
 /// Unknown operations that may change a key, in the order of their floors.
 #[derive(Clone, Debug, Default)]
@@ -34,7 +34,7 @@ struct Writers {
 
 /// What a key must be.
 #[derive(Clone, Copy, Debug)]
-enum Need {
+enum Requirement {
     Is(Condition),
     /// Something else than it is.
     Different,
@@ -44,10 +44,10 @@ enum Need {
 struct Mismatch(String);
 
 /// One group of keys.
-struct Group<'a> {
+struct GroupSearch<'a> {
     compiled: &'a Compiled,
     /// The first of its keys has this place; a range of keys is a range here.
-    place_of: &'a [u32],
+    local_index_of: &'a [u32],
     /// Its keys, in order.
     keys: Vec<u32>,
     /// For each of its keys: the unknown operations that may change it.
@@ -55,66 +55,71 @@ struct Group<'a> {
     steps: u64,
     steps_max: u64,
     /// Something was not tried because there was too much.
-    was_cut: bool,
+    hit_limit: bool,
     /// Whether a put and a swap that would do are both tried.
     is_thorough: bool,
 }
 
 /// Judges group by group.
-pub(super) fn search(compiled: &Compiled, steps_max: u64) -> Result<Compared, Fault> {
-    let mut compared = Compared {
-        unknown: compiled.unknown.len(),
+pub(super) fn search(compiled: &Compiled, steps_max: u64) -> Result<CheckStats, HistoryError> {
+    let mut stats = CheckStats {
+        unknown: compiled.indeterminate.len(),
         groups: compiled.groups,
-        ..Compared::default()
+        ..CheckStats::default()
     };
-    let mut place_of = vec![0; compiled.keys.len()];
+    let mut local_index_of = vec![0; compiled.keys.len()];
     let mut keys_of = vec![Vec::new(); compiled.groups];
     for (key, group) in (0..).zip(&compiled.group_of) {
         let keys: &mut Vec<u32> = &mut keys_of[*group as usize];
-        place_of[key as usize] = keys.len() as u32;
+        local_index_of[key as usize] = keys.len() as u32;
         keys.push(key);
     }
-    let mut known_of = vec![Vec::new(); compiled.groups];
-    for known in &compiled.known {
-        if known.writes {
-            compared.writes += 1;
+    let mut completed_of = vec![Vec::new(); compiled.groups];
+    for completed in &compiled.completed {
+        if completed.writes {
+            stats.writes += 1;
         } else {
-            compared.reads += 1;
+            stats.reads += 1;
         }
-        let first = known.wanted.touched().find(|keys| !keys.is_empty());
+        let first = completed.request.key_ranges().find(|keys| !keys.is_empty());
         if let Some(keys) = first {
-            known_of[compiled.group_of[keys.start as usize] as usize].push(known);
+            completed_of[compiled.group_of[keys.start as usize] as usize].push(completed);
         }
     }
-    for (keys, known) in keys_of.into_iter().zip(known_of) {
-        let mut group = Group::new(compiled, &place_of, keys, steps_max - compared.steps);
-        let mut found = group.run(&known, &mut compared.states_max);
-        if matches!(found, Err(Fault::Violation { .. })) {
+    for (keys, completed) in keys_of.into_iter().zip(completed_of) {
+        let mut group = GroupSearch::new(compiled, &local_index_of, keys, steps_max - stats.steps);
+        let mut found = group.run(&completed, &mut stats.states_max);
+        if matches!(found, Err(HistoryError::Violation { .. })) {
             // What is tried first is nearly always enough, and much less; who is to be found guilty gets the rest, too.
             group.is_thorough = true;
-            found = group.run(&known, &mut compared.states_max);
+            found = group.run(&completed, &mut stats.states_max);
         }
-        compared.unknown_seen += found?.slots.len();
-        compared.steps += group.steps;
+        stats.unknown_seen += found?.assumed_revisions.len();
+        stats.steps += group.steps;
     }
-    Ok(compared)
+    Ok(stats)
 }
 
-impl<'a> Group<'a> {
-    fn new(compiled: &'a Compiled, place_of: &'a [u32], keys: Vec<u32>, steps_max: u64) -> Self {
+impl<'a> GroupSearch<'a> {
+    fn new(
+        compiled: &'a Compiled,
+        local_index_of: &'a [u32],
+        keys: Vec<u32>,
+        steps_max: u64,
+    ) -> Self {
         let mut group = Self {
             writers: vec![Writers::default(); keys.len()],
             compiled,
-            place_of,
+            local_index_of,
             keys,
             steps: 0,
             steps_max,
-            was_cut: false,
+            hit_limit: false,
             is_thorough: false,
         };
-        for (number, unknown) in (0..).zip(&compiled.unknown) {
-            let wanted = &unknown.wanted;
-            for action in wanted.success.iter().chain(&wanted.failure) {
+        for (number, write) in (0..).zip(&compiled.indeterminate) {
+            let request = &write.request;
+            for action in request.success.iter().chain(&request.failure) {
                 let value = match action {
                     Action::Put { value, .. } => *value,
                     Action::Delete(_) => ABSENT,
@@ -124,10 +129,10 @@ impl<'a> Group<'a> {
                 if keys.is_empty() || group.keys.binary_search(&keys.start).is_err() {
                     continue;
                 }
-                let has_conditions = !wanted.compares.is_empty();
-                for place in group.places(&keys) {
-                    let writers = &mut group.writers[place];
-                    let writers = match (unknown.is_blind, value == ABSENT, has_conditions) {
+                let has_conditions = !request.compares.is_empty();
+                for index in group.local_range(&keys) {
+                    let writers = &mut group.writers[index];
+                    let writers = match (write.is_unobserved, value == ABSENT, has_conditions) {
                         (true, true, false) => &mut writers.deletions,
                         (true, false, false) => &mut writers.puts,
                         (true, false, true) => &mut writers.swaps,
@@ -142,54 +147,61 @@ impl<'a> Group<'a> {
         group
     }
 
-    fn places(&self, keys: &Range<u32>) -> Range<usize> {
+    fn local_range(&self, keys: &Range<u32>) -> Range<usize> {
         if keys.is_empty() {
             return 0..0;
         }
-        let first = self.place_of[keys.start as usize] as usize;
+        let first = self.local_index_of[keys.start as usize] as usize;
         first..first + (keys.end - keys.start) as usize
     }
 
-    fn place(&self, key: u32) -> usize {
-        self.place_of[key as usize] as usize
+    fn local_index(&self, key: u32) -> usize {
+        self.local_index_of[key as usize] as usize
     }
 
     /// One of the states that explain everything.
-    fn run(&mut self, known: &[&Known], states_max: &mut usize) -> Result<State, Fault> {
-        let mut states = vec![State::new(self.keys.len(), self.compiled.unknown.len())];
-        for it in known {
-            let operation = it.wanted.operation;
+    fn run(
+        &mut self,
+        completed: &[&Completed],
+        states_max: &mut usize,
+    ) -> Result<State, HistoryError> {
+        let mut states = vec![State::new(
+            self.keys.len(),
+            self.compiled.indeterminate.len(),
+        )];
+        for it in completed {
+            let operation = it.request.operation;
             let mut next = Vec::with_capacity(states.len());
             let mut first = None;
-            self.was_cut = false;
+            self.hit_limit = false;
             for mut state in states {
                 self.steps += 1;
-                match self.fits(&state, it) {
+                match self.check_response(&state, it) {
                     Ok(()) => {
-                        self.take(&mut state, it);
+                        self.apply_completed(&mut state, it);
                         next.push(state);
                     }
                     Err(mismatch) => {
                         first.get_or_insert(mismatch);
-                        self.explain(&state, it, SUPPOSED_MAX, &mut next);
+                        self.explain(&state, it, ASSUMED_WRITES_MAX, &mut next);
                     }
                 }
                 if self.steps > self.steps_max {
-                    return Err(Fault::GaveUp { operation });
+                    return Err(HistoryError::GaveUp { operation });
                 }
             }
             if next.len() > 1 {
-                let mut known = HashSet::new();
-                next.retain(|state| known.insert(state.hash));
+                let mut completed = HashSet::new();
+                next.retain(|state| completed.insert(state.hash));
             }
             *states_max = next.len().max(*states_max);
             states = next;
             if states.is_empty() {
-                if self.was_cut {
-                    return Err(Fault::GaveUp { operation });
+                if self.hit_limit {
+                    return Err(HistoryError::GaveUp { operation });
                 }
                 let Mismatch(reason) = first.expect("some state did not fit");
-                return Err(Fault::Violation {
+                return Err(HistoryError::Violation {
                     operation,
                     other: None,
                     reason,
@@ -200,66 +212,82 @@ impl<'a> Group<'a> {
     }
 
     /// Supposes unknown writes until the answer fits.
-    fn explain(&mut self, state: &State, known: &Known, left: u32, into: &mut Vec<State>) {
-        for (unknown, slot) in self.candidates(state, &self.needs(state, known), known.revision) {
-            if left == 0 || self.steps > self.steps_max {
-                self.was_cut = true;
+    fn explain(
+        &mut self,
+        state: &State,
+        completed: &Completed,
+        depth_left: u32,
+        into: &mut Vec<State>,
+    ) {
+        for (write_id, write_revision) in self.candidates(
+            state,
+            &self.requirements(state, completed),
+            completed.revision,
+        ) {
+            if depth_left == 0 || self.steps > self.steps_max {
+                self.hit_limit = true;
                 return;
             }
-            for mut supposed in self.suppose(state, unknown, slot, left - 1) {
+            for mut assumed in self.assume(state, write_id, write_revision, depth_left - 1) {
                 self.steps += 1;
-                if self.fits(&supposed, known).is_ok() {
-                    self.take(&mut supposed, known);
-                    into.push(supposed);
+                if self.check_response(&assumed, completed).is_ok() {
+                    self.apply_completed(&mut assumed, completed);
+                    into.push(assumed);
                 } else {
-                    self.explain(&supposed, known, left - 1, into);
+                    self.explain(&assumed, completed, depth_left - 1, into);
                 }
             }
         }
     }
 
     /// The states in which this unknown operation was done at this revision, after others if it needs them.
-    fn suppose(&mut self, state: &State, unknown: u32, slot: i64, left: u32) -> Vec<State> {
+    fn assume(
+        &mut self,
+        state: &State,
+        write_id: u32,
+        write_revision: i64,
+        depth_left: u32,
+    ) -> Vec<State> {
         self.steps += 1;
-        if state.is_used(unknown) {
+        if state.is_used(write_id) {
             return Vec::new();
         }
-        if let Some(done) = self.done(state, unknown, slot) {
-            return vec![done];
+        if let Some(applied) = self.apply_indeterminate(state, write_id, write_revision) {
+            return vec![applied];
         }
-        let wanted = &self.compiled.unknown[unknown as usize].wanted;
-        let mut needs = Vec::new();
-        for (key, condition) in &wanted.compares {
-            let place = self.place(*key);
-            if !state.keys[place].holds(*condition) {
-                needs.push((place, Need::Is(*condition)));
+        let request = &self.compiled.indeterminate[write_id as usize].request;
+        let mut requirements = Vec::new();
+        for (key, condition) in &request.compares {
+            let index = self.local_index(*key);
+            if !state.keys[index].holds(*condition) {
+                requirements.push((index, Requirement::Is(*condition)));
             }
         }
         let mut states = Vec::new();
-        for (other, at) in self.candidates(state, &needs, slot - 1) {
-            if left == 0 || self.steps > self.steps_max {
-                self.was_cut = true;
+        for (other, at) in self.candidates(state, &requirements, write_revision - 1) {
+            if depth_left == 0 || self.steps > self.steps_max {
+                self.hit_limit = true;
                 break;
             }
-            for before in self.suppose(state, other, at, left - 1) {
-                states.extend(self.suppose(&before, unknown, slot, left - 1));
+            for before in self.assume(state, other, at, depth_left - 1) {
+                states.extend(self.assume(&before, write_id, write_revision, depth_left - 1));
             }
         }
         states
     }
 
     /// What keys must be for an answer to fit.
-    fn needs(&self, state: &State, known: &Known) -> Vec<(usize, Need)> {
-        let mut needs = Vec::new();
+    fn requirements(&self, state: &State, completed: &Completed) -> Vec<(usize, Requirement)> {
+        let mut requirements = Vec::new();
         let mut is_exact = BTreeSet::new();
-        let mut need = |place: usize, condition: Condition| {
-            let is_new = is_exact.insert(place);
-            if is_new && !state.keys[place].holds(condition) {
-                needs.push((place, Need::Is(condition)));
+        let mut need = |index: usize, condition: Condition| {
+            let is_new = is_exact.insert(index);
+            if is_new && !state.keys[index].holds(condition) {
+                requirements.push((index, Requirement::Is(condition)));
             }
         };
         let absent = Condition::ModRevision(0);
-        for (action, result) in known.chosen().iter().zip(&known.results) {
+        for (action, result) in completed.executed_branch().iter().zip(&completed.results) {
             let found = match result {
                 Found::Got(found) => &found[..],
                 Found::Deleted(0) => &[],
@@ -268,63 +296,86 @@ impl<'a> Group<'a> {
             let mut found = found.iter().peekable();
             for key in action.keys() {
                 match found.next_if(|(found, ..)| *found == key) {
-                    Some((.., at)) if known.writes && *at == known.revision => {}
-                    Some((.., at)) => need(self.place(key), Condition::ModRevision(*at)),
-                    None => need(self.place(key), absent),
+                    Some((.., at)) if completed.writes && *at == completed.revision => {}
+                    Some((.., at)) => need(self.local_index(key), Condition::ModRevision(*at)),
+                    None => need(self.local_index(key), absent),
                 }
             }
         }
-        for (key, condition) in known.wanted.compares.iter().filter(|_| known.succeeded) {
-            need(self.place(*key), *condition);
+        for (key, condition) in completed
+            .request
+            .compares
+            .iter()
+            .filter(|_| completed.succeeded)
+        {
+            need(self.local_index(*key), *condition);
         }
         // Conditions that should have failed, and counts that are others, say only that something is different.
-        let deletes = known.chosen().iter().filter_map(|action| match action {
-            Action::Delete(keys) => Some(keys.clone()),
-            _ => None,
-        });
-        let compared = known.wanted.compares.iter().filter(|_| !known.succeeded);
-        let different = compared.map(|(key, _)| *key..*key + 1).chain(deletes);
-        let places: BTreeSet<_> = different.flat_map(|keys| self.places(&keys)).collect();
-        let places = places.into_iter().filter(|place| !is_exact.contains(place));
-        needs.extend(places.map(|place| (place, Need::Different)));
-        needs
+        let deletes = completed
+            .executed_branch()
+            .iter()
+            .filter_map(|action| match action {
+                Action::Delete(keys) => Some(keys.clone()),
+                _ => None,
+            });
+        let compares = completed
+            .request
+            .compares
+            .iter()
+            .filter(|_| !completed.succeeded);
+        let different = compares.map(|(key, _)| *key..*key + 1).chain(deletes);
+        let indexes: BTreeSet<_> = different.flat_map(|keys| self.local_range(&keys)).collect();
+        let indexes = indexes
+            .into_iter()
+            .filter(|index| !is_exact.contains(index));
+        requirements.extend(indexes.map(|index| (index, Requirement::Different)));
+        requirements
     }
 
     /// Unknown operations that may help, each with the revision that it would have.
-    fn candidates(&self, state: &State, needs: &[(usize, Need)], last: i64) -> Vec<(u32, i64)> {
+    fn candidates(
+        &self,
+        state: &State,
+        requirements: &[(usize, Requirement)],
+        last: i64,
+    ) -> Vec<(u32, i64)> {
         let mut found = Vec::new();
-        for &(place, need) in needs {
-            let key = self.keys[place];
-            let writers = &self.writers[place];
-            let mut some = Vec::new();
-            let (wanted, at) = match need {
-                Need::Is(Condition::ModRevision(0)) => (Some(ABSENT), None),
-                Need::Is(Condition::ModRevision(revision)) => {
-                    let shown = self.compiled.shown.value_at.get(&(key, revision));
-                    (shown.copied(), Some(revision))
+        for &(index, need) in requirements {
+            let key = self.keys[index];
+            let writers = &self.writers[index];
+            let mut writes = Vec::new();
+            let (required_value, at) = match need {
+                Requirement::Is(Condition::ModRevision(0)) => (Some(ABSENT), None),
+                Requirement::Is(Condition::ModRevision(revision)) => {
+                    let observed = self.compiled.observed.value_at.get(&(key, revision));
+                    (observed.copied(), Some(revision))
                 }
-                Need::Is(Condition::Value(value)) => (Some(value), None),
-                Need::Different => (None, None),
+                Requirement::Is(Condition::Value(value)) => (Some(value), None),
+                Requirement::Different => (None, None),
             };
-            if wanted.is_none() {
-                some.extend(self.blind_puts(state, place, last));
+            if required_value.is_none() {
+                writes.extend(self.unobserved_puts(state, index, last));
             }
-            if at.is_none() && wanted.is_none_or(|value| value == ABSENT) {
-                some.extend(self.first_open(state, &writers.deletions, last));
+            if at.is_none() && required_value.is_none_or(|value| value == ABSENT) {
+                writes.extend(self.first_available(state, &writers.deletions, last));
             }
-            let of_value = wanted.and_then(|value| writers.by_value.get_key_value(&value));
-            let all = writers.by_value.iter().filter(|_| wanted.is_none());
+            let of_value = required_value.and_then(|value| writers.by_value.get_key_value(&value));
+            let all = writers.by_value.iter().filter(|_| required_value.is_none());
             let mut kinds = HashSet::new();
-            for (value, unknown) in of_value.into_iter().chain(all) {
-                let is_new = |unknown: &u32| {
-                    let kind = self.compiled.unknown[*unknown as usize].kind;
-                    self.is_open(state, *unknown, last) && kinds.insert((*value, kind))
+            for (value, write_id) in of_value.into_iter().chain(all) {
+                let is_new = |write_id: &u32| {
+                    let kind = self.compiled.indeterminate[*write_id as usize].kind;
+                    self.is_available(state, *write_id, last) && kinds.insert((*value, kind))
                 };
-                some.extend(unknown.iter().copied().filter(is_new));
+                writes.extend(write_id.iter().copied().filter(is_new));
             }
-            for unknown in some {
-                let slots = self.slots(state, unknown, place, (at, last));
-                found.extend(slots.into_iter().map(|slot| (unknown, slot)));
+            for write_id in writes {
+                let revisions = self.candidate_revisions(state, write_id, index, (at, last));
+                found.extend(
+                    revisions
+                        .into_iter()
+                        .map(|write_revision| (write_id, write_revision)),
+                );
             }
         }
         found.sort_unstable();
@@ -332,109 +383,119 @@ impl<'a> Group<'a> {
         found
     }
 
-    fn is_open(&self, state: &State, unknown: u32, last: i64) -> bool {
-        self.compiled.unknown[unknown as usize].floor < last && !state.is_used(unknown)
+    fn is_available(&self, state: &State, write_id: u32, last: i64) -> bool {
+        self.compiled.indeterminate[write_id as usize].floor < last && !state.is_used(write_id)
     }
 
-    fn first_open(&self, state: &State, unknown: &[u32], last: i64) -> Option<u32> {
-        let mut unknown = unknown.iter().copied();
-        unknown.find(|unknown| self.is_open(state, *unknown, last))
+    fn first_available(&self, state: &State, write_ids: &[u32], last: i64) -> Option<u32> {
+        let mut write_ids = write_ids.iter().copied();
+        write_ids.find(|write_ids| self.is_available(state, *write_ids, last))
     }
 
     /// Writes of something that nobody has seen. A swap that would be done now, and has a revision left, goes before any
     /// put, since it is good for less later; a thorough search tries both, since the put may leave a revision free that
     /// something else needs. A swap that would not be done is only tried where there is nothing else.
-    fn blind_puts(&self, state: &State, place: usize, last: i64) -> Vec<u32> {
-        let writers = &self.writers[place];
-        let open = writers.swaps.iter().copied();
-        let open = open.filter(|unknown| self.is_open(state, *unknown, last));
-        let would_be_done = |unknown: &u32| {
-            let compares = &self.compiled.unknown[*unknown as usize].wanted.compares;
+    fn unobserved_puts(&self, state: &State, index: usize, last: i64) -> Vec<u32> {
+        let writers = &self.writers[index];
+        let available = writers.swaps.iter().copied();
+        let available = available.filter(|write_id| self.is_available(state, *write_id, last));
+        let would_succeed = |write_id: &u32| {
+            let compares = &self.compiled.indeterminate[*write_id as usize]
+                .request
+                .compares;
             compares
                 .iter()
-                .all(|(_, condition)| state.keys[place].holds(*condition))
+                .all(|(_, condition)| state.keys[index].holds(*condition))
         };
-        let has_room = |unknown: &u32| {
-            let slots = self.slots(state, *unknown, place, (None, last));
-            !slots.is_empty()
+        let has_free_revision = |write_id: &u32| {
+            let revisions = self.candidate_revisions(state, *write_id, index, (None, last));
+            !revisions.is_empty()
         };
-        let swap = open
+        let swap = available
             .clone()
-            .find(|unknown| would_be_done(unknown) && has_room(unknown));
-        let put = self.first_open(state, &writers.puts, last);
+            .find(|write_id| would_succeed(write_id) && has_free_revision(write_id));
+        let put = self.first_available(state, &writers.puts, last);
         let found = swap.into_iter().chain(put);
         let found: Vec<u32> = found.take(if self.is_thorough { 2 } else { 1 }).collect();
         if !found.is_empty() {
             return found;
         }
         let mut kinds = HashSet::new();
-        let kind = |unknown: &u32| self.compiled.unknown[*unknown as usize].kind;
-        open.filter(|unknown| kinds.insert(kind(unknown))).collect()
+        let kind = |write_id: &u32| self.compiled.indeterminate[*write_id as usize].kind;
+        available
+            .filter(|write_id| kinds.insert(kind(write_id)))
+            .collect()
     }
 
     /// The revisions that an unknown write may have: `at`, or those at which somebody saw its value, or one at which
     /// nobody saw anything.
-    fn slots(
+    fn candidate_revisions(
         &self,
         state: &State,
-        unknown: u32,
-        place: usize,
+        write_id: u32,
+        index: usize,
         (at, last): (Option<i64>, i64),
     ) -> Vec<i64> {
-        let it = &self.compiled.unknown[unknown as usize];
-        let key = &state.keys[place];
+        let it = &self.compiled.indeterminate[write_id as usize];
+        let key = &state.keys[index];
         let after = it.floor.max(key.changed).max(key.observed);
-        let is_free = |slot: &i64| {
-            let is_taken = self.compiled.taken.contains(slot) || state.slots.contains(slot);
-            *slot > after && *slot <= last && !is_taken
+        let is_free = |write_revision: &i64| {
+            let is_taken = self.compiled.write_revisions.contains(write_revision)
+                || state.assumed_revisions.contains(write_revision);
+            *write_revision > after && *write_revision <= last && !is_taken
         };
         if at.is_some() {
             return at.into_iter().filter(is_free).collect();
         }
-        let mut slots = Vec::new();
-        let mut may_be_unseen = true;
-        for action in it.wanted.success.iter().chain(&it.wanted.failure) {
+        let mut revisions = Vec::new();
+        let mut may_be_unobserved = true;
+        for action in it.request.success.iter().chain(&it.request.failure) {
             if let Action::Put { key, value } = action
-                && let Some(shown) = self.compiled.shown.revisions_of.get(&(*key, *value))
+                && let Some(observed) = self.compiled.observed.revisions_of.get(&(*key, *value))
             {
-                slots.extend(shown.iter().copied().filter(is_free));
-                let writers = &self.writers[self.place(*key)].by_value;
-                may_be_unseen &= writers.get(value).is_some_and(|it| it.len() > 1);
+                revisions.extend(observed.iter().copied().filter(is_free));
+                let writers = &self.writers[self.local_index(*key)].by_value;
+                may_be_unobserved &= writers.get(value).is_some_and(|it| it.len() > 1);
             }
         }
-        if may_be_unseen {
+        if may_be_unobserved {
             // As early as possible, to leave room; or after what somebody has seen that it may contradict.
-            let glimpsed = key.glimpses.iter().map(|(at, ..)| *at).max();
-            for after in [Some(after), glimpsed.filter(|at| *at > after)] {
+            let last_compared = key.comparisons.iter().map(|(at, ..)| *at).max();
+            for after in [Some(after), last_compared.filter(|at| *at > after)] {
                 let Some(after) = after else { continue };
-                let mut slot = self.compiled.unseen_after(after);
-                while state.slots.contains(&slot) {
-                    slot = self.compiled.unseen_after(slot);
+                let mut write_revision = self.compiled.next_free_revision(after);
+                while state.assumed_revisions.contains(&write_revision) {
+                    write_revision = self.compiled.next_free_revision(write_revision);
                 }
-                slots.extend((slot <= last).then_some(slot));
+                revisions.extend((write_revision <= last).then_some(write_revision));
             }
         }
-        slots
+        revisions
     }
 
     /// Does an unknown operation at a revision; `None` if it would change nothing, or somebody would have seen it.
-    fn done(&self, state: &State, unknown: u32, slot: i64) -> Option<State> {
-        let it = &self.compiled.unknown[unknown as usize];
+    fn apply_indeterminate(
+        &self,
+        state: &State,
+        write_id: u32,
+        write_revision: i64,
+    ) -> Option<State> {
+        let it = &self.compiled.indeterminate[write_id as usize];
         let mut next = state.clone();
         let mut holds = true;
-        for (key, condition) in &it.wanted.compares {
-            let key = &mut next.keys[self.place_of[*key as usize] as usize];
+        for (key, condition) in &it.request.compares {
+            let key = &mut next.keys[self.local_index_of[*key as usize] as usize];
             // Of what was overwritten since nothing is known any more: it may have held.
-            if slot > key.changed {
+            if write_revision > key.changed {
                 holds &= key.holds(*condition);
-                key.glimpses
-                    .push((slot - 1, *condition, key.holds(*condition)));
+                key.comparisons
+                    .push((write_revision - 1, *condition, key.holds(*condition)));
             }
         }
         let actions = if holds {
-            &it.wanted.success
+            &it.request.success
         } else {
-            &it.wanted.failure
+            &it.request.failure
         };
         let mut changes = false;
         for action in actions {
@@ -443,31 +504,36 @@ impl<'a> Group<'a> {
                 Action::Delete(_) => ABSENT,
                 Action::Get(_) => continue,
             };
-            for place in self.places(&action.keys()) {
-                let key = &next.keys[place];
-                if value == ABSENT && key.value == ABSENT && slot > key.changed {
+            for index in self.local_range(&action.keys()) {
+                let key = &next.keys[index];
+                if value == ABSENT && key.value == ABSENT && write_revision > key.changed {
                     continue;
                 }
                 changes = true;
-                if slot <= key.observed {
+                if write_revision <= key.observed {
                     return None;
                 }
-                if slot > key.changed && !next.set_unseen(place, value, slot) {
+                if write_revision > key.changed && !next.set_assumed(index, value, write_revision) {
                     return None;
                 }
             }
         }
-        next.use_up(unknown, slot);
+        next.mark_used(write_id, write_revision);
         changes.then_some(next)
     }
 
     /// Whether an answer is what this state gives.
-    fn fits(&self, state: &State, known: &Known) -> Result<(), Mismatch> {
-        let holds =
-            |(key, condition): &(u32, Condition)| state.keys[self.place(*key)].holds(*condition);
-        let compares = &known.wanted.compares;
-        if compares.iter().all(holds) != known.succeeded {
-            let outcome = if known.succeeded { "passed" } else { "failed" };
+    fn check_response(&self, state: &State, completed: &Completed) -> Result<(), Mismatch> {
+        let holds = |(key, condition): &(u32, Condition)| {
+            state.keys[self.local_index(*key)].holds(*condition)
+        };
+        let compares = &completed.request.compares;
+        if compares.iter().all(holds) != completed.succeeded {
+            let outcome = if completed.succeeded {
+                "passed"
+            } else {
+                "failed"
+            };
             let keys = compares.iter().map(|(key, _)| self.show(state, *key));
             let keys: Vec<_> = keys.collect();
             return Err(Mismatch(format!(
@@ -475,28 +541,28 @@ impl<'a> Group<'a> {
                 keys.join(", ")
             )));
         }
-        let mut own: BTreeMap<u32, u32> = BTreeMap::new();
-        for (action, result) in known.chosen().iter().zip(&known.results) {
+        let mut own_writes: BTreeMap<u32, u32> = BTreeMap::new();
+        for (action, result) in completed.executed_branch().iter().zip(&completed.results) {
             match (action, result) {
                 (Action::Put { key, value }, _) => {
-                    own.insert(*key, *value);
+                    own_writes.insert(*key, *value);
                 }
                 (Action::Delete(keys), Found::Deleted(count)) => {
-                    let exists = |key: &u32| match own.get(key) {
+                    let exists = |key: &u32| match own_writes.get(key) {
                         Some(value) => *value != ABSENT,
-                        None => state.keys[self.place(*key)].value != ABSENT,
+                        None => state.keys[self.local_index(*key)].value != ABSENT,
                     };
                     let deleted: Vec<_> = keys.clone().filter(exists).collect();
                     if deleted.len() as i64 != *count {
-                        let there = deleted.len();
+                        let existing = deleted.len();
                         return Err(Mismatch(format!(
-                            "it reported {count} deleted keys, but {there} existed"
+                            "it reported {count} deleted keys, but {existing} existed"
                         )));
                     }
-                    own.extend(deleted.into_iter().map(|key| (key, ABSENT)));
+                    own_writes.extend(deleted.into_iter().map(|key| (key, ABSENT)));
                 }
                 (Action::Get(keys), Found::Got(found)) => {
-                    self.fits_read(state, known.revision, &own, keys, found)?;
+                    self.check_read(state, completed.revision, &own_writes, keys, found)?;
                 }
                 _ => unreachable!("results fit their steps"),
             }
@@ -504,27 +570,27 @@ impl<'a> Group<'a> {
         Ok(())
     }
 
-    fn fits_read(
+    fn check_read(
         &self,
         state: &State,
         revision: i64,
-        own: &BTreeMap<u32, u32>,
+        own_writes: &BTreeMap<u32, u32>,
         keys: &Range<u32>,
         found: &[(u32, u32, i64)],
     ) -> Result<(), Mismatch> {
         let mut found = found.iter().peekable();
         for key in keys.clone() {
-            let is = match own.get(&key) {
+            let expected = match own_writes.get(&key) {
                 Some(&ABSENT) => (ABSENT, 0),
                 Some(value) => (*value, revision),
                 None => {
-                    let key = &state.keys[self.place(key)];
+                    let key = &state.keys[self.local_index(key)];
                     (key.value, key.mod_revision)
                 }
             };
             let seen = found.next_if(|(seen, ..)| *seen == key);
             let seen = seen.map_or((ABSENT, 0), |(_, value, at)| (*value, *at));
-            if is != seen {
+            if expected != seen {
                 let seen = self.show_value(seen.0, seen.1);
                 return Err(Mismatch(format!(
                     "it read key {:?} as {seen}, but {}",
@@ -537,35 +603,37 @@ impl<'a> Group<'a> {
     }
 
     /// An answer that fits is done, and what it says is remembered.
-    fn take(&self, state: &mut State, known: &Known) {
-        let revision = known.revision;
-        let is_single = known.wanted.compares.len() == 1;
+    fn apply_completed(&self, state: &mut State, completed: &Completed) {
+        let revision = completed.revision;
+        let is_single = completed.request.compares.len() == 1;
         // A write's conditions are about what was there before it.
-        let compared_at = revision - i64::from(known.writes);
-        for (key, condition) in &known.wanted.compares {
-            let key = &mut state.keys[self.place(*key)];
+        let compared_at = revision - i64::from(completed.writes);
+        for (key, condition) in &completed.request.compares {
+            let key = &mut state.keys[self.local_index(*key)];
             match condition {
-                Condition::ModRevision(_) if known.succeeded => key.see(compared_at),
-                _ if known.succeeded || is_single => {
-                    key.glimpses
-                        .push((compared_at, *condition, known.succeeded));
+                Condition::ModRevision(_) if completed.succeeded => key.observe(compared_at),
+                _ if completed.succeeded || is_single => {
+                    key.comparisons
+                        .push((compared_at, *condition, completed.succeeded));
                 }
                 _ => {}
             }
         }
-        for (action, result) in known.chosen().iter().zip(&known.results) {
+        for (action, result) in completed.executed_branch().iter().zip(&completed.results) {
             match (action, result) {
-                (Action::Put { key, value }, _) => state.set(self.place(*key), *value, revision),
+                (Action::Put { key, value }, _) => {
+                    state.set(self.local_index(*key), *value, revision)
+                }
                 (Action::Delete(keys), _) => {
-                    for place in self.places(keys) {
-                        if state.keys[place].value != ABSENT {
-                            state.set(place, ABSENT, revision);
+                    for index in self.local_range(keys) {
+                        if state.keys[index].value != ABSENT {
+                            state.set(index, ABSENT, revision);
                         }
                     }
                 }
                 (Action::Get(keys), _) => {
-                    for place in self.places(keys) {
-                        state.keys[place].see(revision);
+                    for index in self.local_range(keys) {
+                        state.keys[index].observe(revision);
                     }
                 }
             }
@@ -573,9 +641,9 @@ impl<'a> Group<'a> {
     }
 
     fn show(&self, state: &State, key: u32) -> String {
-        let it = &state.keys[self.place(key)];
-        let is = self.show_value(it.value, it.mod_revision);
-        format!("key {:?} was {is}", self.compiled.keys[key as usize])
+        let it = &state.keys[self.local_index(key)];
+        let value = self.show_value(it.value, it.mod_revision);
+        format!("key {:?} was {value}", self.compiled.keys[key as usize])
     }
 
     fn show_value(&self, value: u32, revision: i64) -> String {
@@ -586,12 +654,12 @@ impl<'a> Group<'a> {
     }
 }
 
-impl Known {
-    fn chosen(&self) -> &[Action] {
+impl Completed {
+    fn executed_branch(&self) -> &[Action] {
         if self.succeeded {
-            &self.wanted.success
+            &self.request.success
         } else {
-            &self.wanted.failure
+            &self.request.failure
         }
     }
 }

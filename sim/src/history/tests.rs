@@ -1,44 +1,53 @@
 use super::*;
 
-fn read(key: &str, value: &str, mod_revision: i64) -> Vec<Found> {
+fn read(key: &str, value: &str, mod_revision: i64) -> Vec<StepResult> {
     let (key, value) = (key.to_owned(), value.to_owned());
-    vec![Found::Got(vec![KeyValue {
+    vec![StepResult::Got(vec![KeyValue {
         key,
         value,
         mod_revision,
     }])]
 }
 
-fn nothing() -> Vec<Found> {
-    vec![Found::Got(Vec::new())]
+fn empty_read() -> Vec<StepResult> {
+    vec![StepResult::Got(Vec::new())]
 }
 
 fn swap(began_ns: u64, key: &str, expected: i64, value: &str) -> Operation {
     Operation {
         compares: vec![Compare {
             key: key.to_owned(),
-            is: Is::ModRevision(expected),
+            is: CompareCondition::ModRevision(expected),
         }],
         failure: vec![Step::Get(Keys::one(key))],
         ..Operation::put(0, began_ns, key, value)
     }
 }
 
-fn refused(mut operation: Operation, ended_ns: u64, revision: i64, found: Vec<Found>) -> Operation {
-    operation = operation.answered(ended_ns, revision, found);
+fn failed_txn(
+    mut operation: Operation,
+    ended_ns: u64,
+    revision: i64,
+    found: Vec<StepResult>,
+) -> Operation {
+    operation = operation.with_response(ended_ns, revision, found);
     operation.answer.as_mut().unwrap().succeeded = false;
     operation
 }
 
 fn put(began_ns: u64, key: &str, value: &str, revision: i64) -> Operation {
-    Operation::put(0, began_ns, key, value).answered(began_ns + 5, revision, vec![Found::Put])
+    Operation::put(0, began_ns, key, value).with_response(
+        began_ns + 5,
+        revision,
+        vec![StepResult::Put],
+    )
 }
 
-fn get(began_ns: u64, key: &str, found: Vec<Found>, revision: i64) -> Operation {
-    Operation::get(1, began_ns, key).answered(began_ns + 5, revision, found)
+fn get(began_ns: u64, key: &str, found: Vec<StepResult>, revision: i64) -> Operation {
+    Operation::get(1, began_ns, key).with_response(began_ns + 5, revision, found)
 }
 
-fn judge(operations: &[Operation]) -> Result<Compared, Fault> {
+fn check(operations: &[Operation]) -> Result<CheckStats, HistoryError> {
     let history = History(operations.to_vec());
     // What is written can be read.
     let text: String = operations
@@ -48,12 +57,12 @@ fn judge(operations: &[Operation]) -> Result<Compared, Fault> {
     let (again, lines) = read_lines(text.as_bytes()).unwrap();
     assert_eq!(again, history);
     assert_eq!(lines.last().copied(), Some(operations.len() * 2 - 1));
-    history.judge()
+    history.check()
 }
 
 fn violation(operations: &[Operation]) -> (usize, String) {
-    match judge(operations).unwrap_err() {
-        Fault::Violation {
+    match check(operations).unwrap_err() {
+        HistoryError::Violation {
             operation, reason, ..
         } => (operation, reason),
         other => panic!("{other}"),
@@ -61,38 +70,38 @@ fn violation(operations: &[Operation]) -> (usize, String) {
 }
 
 #[test]
-fn a_sound_history_is_accepted() {
-    let compared = judge(&[
+fn accepts_linearizable_history() {
+    let stats = check(&[
         put(0, "k", "a", 2),
         get(10, "k", read("k", "a", 2), 2),
         Operation::put(0, 11, "k", "lost"),
         Operation::put(0, 12, "k", "b"),
         get(20, "k", read("k", "b", 3), 3),
-        swap(30, "k", 3, "c").answered(35, 4, vec![Found::Put]),
-        refused(swap(40, "k", 3, "d"), 45, 4, read("k", "c", 4)),
-        Operation::delete(0, 50, "k").answered(55, 5, vec![Found::Deleted(1)]),
-        Operation::delete(0, 60, "k").answered(65, 5, vec![Found::Deleted(0)]),
-        get(70, "k", nothing(), 5),
+        swap(30, "k", 3, "c").with_response(35, 4, vec![StepResult::Put]),
+        failed_txn(swap(40, "k", 3, "d"), 45, 4, read("k", "c", 4)),
+        Operation::delete(0, 50, "k").with_response(55, 5, vec![StepResult::Deleted(1)]),
+        Operation::delete(0, 60, "k").with_response(65, 5, vec![StepResult::Deleted(0)]),
+        get(70, "k", empty_read(), 5),
     ]);
-    let compared = compared.unwrap();
-    assert_eq!((compared.writes, compared.reads), (3, 5));
-    assert_eq!((compared.unknown, compared.unknown_seen), (2, 1));
+    let stats = stats.unwrap();
+    assert_eq!((stats.writes, stats.reads), (3, 5));
+    assert_eq!((stats.unknown, stats.unknown_seen), (2, 1));
 }
 
 #[test]
-fn a_put_is_supposed_where_a_swap_began_too_late() {
-    let compared = judge(&[
+fn assumes_put_when_swap_started_too_late() {
+    let stats = check(&[
         Operation::put(0, 10, "k", "lost"),
         put(20, "other", "a", 3),
         // It would be done, but no revision is left for it.
         swap(30, "k", 0, "late"),
-        Operation::delete(0, 40, "k").answered(45, 4, vec![Found::Deleted(1)]),
+        Operation::delete(0, 40, "k").with_response(45, 4, vec![StepResult::Deleted(1)]),
     ]);
-    assert_eq!(compared.unwrap().unknown_seen, 1);
+    assert_eq!(stats.unwrap().unknown_seen, 1);
 }
 
 #[test]
-fn a_stale_read_is_seen() {
+fn detects_stale_read() {
     let stale = [
         put(0, "k", "a", 2),
         put(10, "k", "b", 3),
@@ -109,7 +118,7 @@ fn a_stale_read_is_seen() {
 }
 
 #[test]
-fn a_lost_write_is_seen() {
+fn detects_lost_write() {
     let lost = [
         put(0, "k", "a", 2),
         put(10, "k", "b", 3),
@@ -119,12 +128,12 @@ fn a_lost_write_is_seen() {
     let (operation, reason) = violation(&lost);
     assert_eq!(operation, 3);
     assert!(reason.contains("\"b\" (mod revision 3)"), "{reason}");
-    let gone = [put(0, "k", "a", 2), get(10, "k", nothing(), 2)];
+    let gone = [put(0, "k", "a", 2), get(10, "k", empty_read(), 2)];
     assert_eq!(violation(&gone).0, 1);
 }
 
 #[test]
-fn a_write_that_happens_twice_is_seen() {
+fn detects_duplicate_write() {
     let twice = [
         Operation::put(0, 0, "k", "a"),
         get(10, "k", read("k", "a", 2), 2),
@@ -141,19 +150,19 @@ fn a_write_that_happens_twice_is_seen() {
 }
 
 #[test]
-fn a_value_that_nobody_wrote_is_seen() {
+fn detects_value_that_was_never_written() {
     let ghost = [put(0, "k", "a", 2), get(10, "k", read("k", "ghost", 3), 3)];
     assert_eq!(violation(&ghost).0, 1);
-    let refused_but_done = [
+    let failed_but_applied = [
         put(0, "k", "a", 2),
-        refused(swap(10, "k", 1, "b"), 15, 2, read("k", "a", 2)),
+        failed_txn(swap(10, "k", 1, "b"), 15, 2, read("k", "a", 2)),
         get(20, "k", read("k", "b", 3), 3),
     ];
-    assert_eq!(violation(&refused_but_done).0, 2);
+    assert_eq!(violation(&failed_but_applied).0, 2);
 }
 
 #[test]
-fn what_is_in_another_order_than_real_time_is_seen() {
+fn detects_real_time_order_violation() {
     let reordered = [put(0, "k", "a", 3), put(10, "j", "b", 2)];
     assert_eq!(violation(&reordered).0, 1);
     let one_revision = [put(0, "k", "a", 2), put(1, "j", "b", 2)];
@@ -161,7 +170,7 @@ fn what_is_in_another_order_than_real_time_is_seen() {
     // A write that began after a read of revision 3 had ended cannot have been at 2 or 3.
     let early = [
         put(0, "j", "x", 4),
-        get(0, "j", nothing(), 3),
+        get(0, "j", empty_read(), 3),
         Operation::put(0, 10, "k", "a"),
         get(20, "k", read("k", "a", 3), 4),
     ];
@@ -169,22 +178,22 @@ fn what_is_in_another_order_than_real_time_is_seen() {
 }
 
 #[test]
-fn a_swap_of_what_was_not_there_is_seen() {
+fn detects_wrong_compare_and_swap_outcome() {
     let wrong = [
         put(0, "k", "a", 2),
         put(10, "k", "b", 3),
-        swap(20, "k", 2, "c").answered(25, 4, vec![Found::Put]),
+        swap(20, "k", 2, "c").with_response(25, 4, vec![StepResult::Put]),
     ];
     assert_eq!(violation(&wrong).0, 2);
-    let refused_for_nothing = [
+    let spurious_failure = [
         put(0, "k", "a", 2),
-        refused(swap(10, "k", 2, "c"), 15, 2, read("k", "a", 2)),
+        failed_txn(swap(10, "k", 2, "c"), 15, 2, read("k", "a", 2)),
     ];
-    assert_eq!(violation(&refused_for_nothing).0, 1);
+    assert_eq!(violation(&spurious_failure).0, 1);
 }
 
 #[test]
-fn unknown_writes_explain_each_other() {
+fn indeterminate_write_may_depend_on_another() {
     // The swap needs the put, which nobody has read: both must be supposed at once.
     let chain = [
         put(0, "k", "a", 2),
@@ -192,20 +201,20 @@ fn unknown_writes_explain_each_other() {
         swap(11, "k", 3, "c"),
         get(20, "k", read("k", "c", 4), 4),
     ];
-    assert_eq!(judge(&chain).unwrap().unknown_seen, 2);
+    assert_eq!(check(&chain).unwrap().unknown_seen, 2);
     // And there must be room for it.
-    let no_room = [
+    let no_free_revision = [
         put(0, "k", "a", 2),
         put(0, "j", "x", 3),
         Operation::put(0, 10, "k", "b"),
         swap(11, "k", 3, "c"),
         get(20, "k", read("k", "c", 4), 4),
     ];
-    assert_eq!(violation(&no_room).0, 4);
+    assert_eq!(violation(&no_free_revision).0, 4);
 }
 
 #[test]
-fn a_refusal_alone_tells_that_an_unknown_write_happened() {
+fn failed_comparison_reveals_indeterminate_write() {
     let mut history = vec![
         put(0, "k", "a", 2),
         Operation::put(0, 10, "k", "b"),
@@ -215,17 +224,17 @@ fn a_refusal_alone_tells_that_an_unknown_write_happened() {
             ..swap(20, "k", 2, "d")
         },
     ];
-    history[3] = refused(history[3].clone(), 25, 3, Vec::new());
-    judge(&history).unwrap();
+    history[3] = failed_txn(history[3].clone(), 25, 3, Vec::new());
+    check(&history).unwrap();
     history.push(get(30, "k", read("k", "b", 3), 3));
-    judge(&history).unwrap();
+    check(&history).unwrap();
     history[4] = get(30, "k", read("k", "a", 2), 3);
     assert_eq!(violation(&history).0, 4);
     // A later read may tell that it happened after a refusal that had another reason.
     let later = [
         put(0, "k", "a", 2),
         Operation::put(0, 1, "k", "b"),
-        refused(
+        failed_txn(
             Operation {
                 failure: Vec::new(),
                 ..swap(20, "k", 7, "d")
@@ -236,26 +245,26 @@ fn a_refusal_alone_tells_that_an_unknown_write_happened() {
         ),
         get(30, "k", read("k", "b", 3), 4),
     ];
-    judge(&later).unwrap();
+    check(&later).unwrap();
 }
 
 #[test]
-fn unknown_deletions_are_found_and_used_once() {
+fn indeterminate_delete_takes_effect_at_most_once() {
     let history = |times: u64| {
         let mut history = vec![Operation::delete(0, 0, "k"); 2];
         for time in 0..times {
             let at = time as i64 * 2;
             history.push(put(100 * time, "k", &format!("{time}"), 2 + at));
-            history.push(get(100 * time + 50, "k", nothing(), 3 + at));
+            history.push(get(100 * time + 50, "k", empty_read(), 3 + at));
         }
         history
     };
-    assert_eq!(judge(&history(2)).unwrap().unknown_seen, 2);
+    assert_eq!(check(&history(2)).unwrap().unknown_seen, 2);
     assert_eq!(violation(&history(3)).0, 7);
 }
 
 #[test]
-fn ranges_show_all_keys_at_once() {
+fn range_reads_are_atomic() {
     let range = |began_ns, found: &[(&str, &str, i64)], revision| {
         let found = found.iter().map(|(key, value, mod_revision)| KeyValue {
             key: (*key).to_owned(),
@@ -266,10 +275,10 @@ fn ranges_show_all_keys_at_once() {
             key: "a".to_owned(),
             range_end: Some("c".to_owned()),
         };
-        Operation::of(0, began_ns, Step::Get(keys)).answered(
+        Operation::of(0, began_ns, Step::Get(keys)).with_response(
             began_ns + 5,
             revision,
-            vec![Found::Got(found.collect())],
+            vec![StepResult::Got(found.collect())],
         )
     };
     let both = [
@@ -278,7 +287,7 @@ fn ranges_show_all_keys_at_once() {
         put(2, "c", "3", 4),
         range(10, &[("a", "1", 2), ("b", "2", 3)], 4),
     ];
-    assert_eq!(judge(&both).unwrap().groups, 2);
+    assert_eq!(check(&both).unwrap().groups, 2);
     let torn = [
         put(0, "a", "1", 2),
         put(0, "b", "2", 3),
@@ -288,7 +297,7 @@ fn ranges_show_all_keys_at_once() {
 }
 
 #[test]
-fn one_unknown_transaction_has_one_revision() {
+fn indeterminate_transaction_is_atomic() {
     let both = |began_ns| Operation {
         success: vec![
             Step::Put {
@@ -302,45 +311,51 @@ fn one_unknown_transaction_has_one_revision() {
         ],
         ..Operation::put(0, began_ns, "", "")
     };
-    let sound = [
+    let valid = [
         both(0),
         get(10, "a", read("a", "1", 2), 2),
         get(20, "b", read("b", "1", 2), 2),
     ];
-    judge(&sound).unwrap();
+    check(&valid).unwrap();
     let torn = [
         both(0),
         get(10, "a", read("a", "1", 2), 2),
-        get(20, "b", nothing(), 2),
+        get(20, "b", empty_read(), 2),
     ];
     assert_eq!(violation(&torn).0, 2);
 }
 
 #[test]
-fn a_search_that_is_too_long_says_so() {
+fn search_gives_up_at_step_limit() {
     let mut history = vec![put(0, "k", "a", 2)];
     history.extend((0..50).map(|it| Operation::put(0, 1, "k", &format!("b{it}"))));
     history.push(get(10, "k", read("k", "b49", 3), 3));
-    let judged = History(history).judge_within(1);
-    assert!(matches!(judged, Err(Fault::GaveUp { .. })), "{judged:?}");
+    let verdict = History(history).check_with_limit(1);
+    assert!(
+        matches!(verdict, Err(HistoryError::GaveUp { .. })),
+        "{verdict:?}"
+    );
 }
 
 #[test]
-fn answers_that_fit_no_question_are_refused() {
+fn rejects_malformed_responses() {
     let malformed = [
-        put(5, "k", "a", 2).answered(1, 2, vec![Found::Put]),
-        put(5, "k", "a", 2).answered(9, 2, Vec::new()),
-        put(5, "k", "a", 2).answered(9, 2, nothing()),
+        put(5, "k", "a", 2).with_response(1, 2, vec![StepResult::Put]),
+        put(5, "k", "a", 2).with_response(9, 2, Vec::new()),
+        put(5, "k", "a", 2).with_response(9, 2, empty_read()),
         get(5, "k", read("j", "a", 2), 2),
     ];
     for operation in malformed {
-        let judged = History(vec![operation]).judge();
-        assert!(matches!(judged, Err(Fault::Malformed { .. })), "{judged:?}");
+        let verdict = History(vec![operation]).check();
+        assert!(
+            matches!(verdict, Err(HistoryError::Malformed { .. })),
+            "{verdict:?}"
+        );
     }
 }
 
 #[test]
-fn lines_that_make_no_sense_are_named() {
+fn parse_errors_report_line_and_reason() {
     let good = r#"{"began_ns": 1, "put": {"key": "k", "value": "v"}}"#;
     for (line, reason) in [
         ("{", "EOF"),
@@ -375,7 +390,7 @@ fn lines_that_make_no_sense_are_named() {
 }
 
 /// Two puts of which one is unanswered, a swap of what was read, a deletion, and reads in between.
-const TOLD: &str = r#"{"client":1,"began_ns":10,"ended_ns":20,"put":{"key":"a","value":"1"},"revision":2}
+const SAMPLE_HISTORY: &str = r#"{"client":1,"began_ns":10,"ended_ns":20,"put":{"key":"a","value":"1"},"revision":2}
 {"client":2,"began_ns":12,"put":{"key":"a","value":"\"2"}}
 {"client":1,"began_ns":30,"ended_ns":40,"get":{"key":"a"},"revision":3,"kvs":[{"key":"a","value":"\"2","mod_revision":3}]}
 {"client":2,"began_ns":50,"ended_ns":60,"txn":{"compare":[{"key":"a","mod_revision":3}],"success":[{"put":{"key":"a","value":"4"}}],"failure":[]},"revision":4,"succeeded":true,"results":[{}]}
@@ -385,8 +400,8 @@ const TOLD: &str = r#"{"client":1,"began_ns":10,"ended_ns":20,"put":{"key":"a","
 "#;
 
 #[test]
-fn a_history_is_told_to_elle() {
-    let (history, _) = read_lines(TOLD.as_bytes()).unwrap();
+fn exports_history_to_elle() {
+    let (history, _) = read_lines(SAMPLE_HISTORY.as_bytes()).unwrap();
     expect_test::expect![[r#"
         [{:index 0 :time 10 :process 1 :type :invoke :f :txn :value [[:w "a" "1"]]}
          {:index 1 :time 12 :process 2 :type :invoke :f :txn :value [[:w "a" "\"2"]]}
@@ -407,18 +422,19 @@ fn a_history_is_told_to_elle() {
 }
 
 #[test]
-fn a_history_is_told_to_porcupine() {
-    let (history, _) = read_lines(TOLD.as_bytes()).unwrap();
+fn exports_history_to_porcupine() {
+    let (history, _) = read_lines(SAMPLE_HISTORY.as_bytes()).unwrap();
     let text = write_porcupine(&history).unwrap();
-    let told: serde_json::Value = serde_json::from_str(&text).unwrap();
-    assert_eq!(told.as_array().unwrap().len(), 7);
+    let exported: serde_json::Value = serde_json::from_str(&text).unwrap();
+    assert_eq!(exported.as_array().unwrap().len(), 7);
     let expected = serde_json::json!({
         "ClientId": 2, "Call": 12, "Return": 96, "Metadata": 0,
         "Input": {"compare": [], "success": [{"put": {"key": "a", "value": "\"2"}}], "failure": []},
         "Output": null,
     });
-    assert_eq!(told[1], expected);
-    assert_eq!(told[4]["Metadata"], 1, "no operation connects the keys");
-    let answer = serde_json::json!({"revision": 5, "succeeded": true, "results": [{"deleted": 1}]});
-    assert_eq!(told[5]["Output"], answer);
+    assert_eq!(exported[1], expected);
+    assert_eq!(exported[4]["Metadata"], 1, "no operation connects the keys");
+    let response =
+        serde_json::json!({"revision": 5, "succeeded": true, "results": [{"deleted": 1}]});
+    assert_eq!(exported[5]["Output"], response);
 }

@@ -21,7 +21,7 @@ impl Model {
         raised.any(|(_, other)| *other == alarm as i32)
     }
 
-    pub(super) fn switch_alarm(&mut self, request: &pb::AlarmRequest) -> pb::AlarmResponse {
+    pub(super) fn apply_alarm(&mut self, request: &pb::AlarmRequest) -> pb::AlarmResponse {
         let (member_id, alarm) = (request.member_id, request.alarm);
         let this = pb::AlarmMember { member_id, alarm };
         let is_none = alarm == pb::AlarmType::None as i32;
@@ -48,23 +48,23 @@ impl Model {
     }
 
     /// A corrupt cluster changes nothing any more; one without space takes nothing that needs some.
-    pub(super) fn refuse_by_alarm(
+    pub(super) fn check_alarms(
         &self,
         request: &pb::InternalRaftRequest,
     ) -> Result<(), RequestError> {
         if self.alarms.is_empty() {
             return Ok(());
         }
-        let changes = request.put.is_some()
+        let is_write = request.put.is_some()
             || request.txn.is_some()
             || request.delete_range.is_some()
             || request.compaction.is_some()
             || request.lease_grant.is_some()
             || request.lease_revoke.is_some();
-        if changes && self.has_alarm(pb::AlarmType::Corrupt) {
+        if is_write && self.has_alarm(pb::AlarmType::Corrupt) {
             return Err(RequestError::Corrupt);
         }
-        if takes_space(request) && self.has_alarm(pb::AlarmType::Nospace) {
+        if needs_space(request) && self.has_alarm(pb::AlarmType::Nospace) {
             return Err(RequestError::NoSpace);
         }
         Ok(())
@@ -72,7 +72,7 @@ impl Model {
 }
 
 /// Whether a request needs space: it may put a key, or grants a lease.
-fn takes_space(request: &pb::InternalRaftRequest) -> bool {
+fn needs_space(request: &pb::InternalRaftRequest) -> bool {
     request.put.is_some()
         || request.lease_grant.is_some()
         || request.txn.as_ref().is_some_and(may_put)
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_without_space_still_deletes_and_a_corrupt_one_changes_nothing() {
+    fn nospace_allows_deletes_and_corrupt_rejects_all_writes() {
         let mut model = Model::new(1);
         alarm(&mut model, AlarmAction::Activate, pb::AlarmType::Nospace).unwrap();
         assert_eq!(model.apply_request(2, &put()), Err(RequestError::NoSpace));
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_may_put_takes_space() {
+    fn only_requests_that_may_put_need_space() {
         let txn = |request| pb::TxnRequest {
             failure: vec![pb::RequestOp {
                 request: Some(request),
@@ -151,6 +151,6 @@ mod tests {
         assert!(!may_put(&txn(Request::RequestRange(
             pb::RangeRequest::default()
         ))));
-        assert!(takes_space(&self::put()) && !takes_space(&delete()));
+        assert!(needs_space(&self::put()) && !needs_space(&delete()));
     }
 }

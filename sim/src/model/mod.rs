@@ -7,6 +7,7 @@
 mod alarm;
 mod auth;
 mod read;
+pub use crate::compat::model::*;
 #[cfg(test)]
 mod tests;
 mod write;
@@ -20,7 +21,7 @@ use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::raftpb::{Entry, EntryType};
 use quorate_proto::{decode, etcdserverpb as pb};
 
-pub use auth::{Auth, Who, unreadable_password};
+pub use auth::{Auth, AuthCaller, unreadable_password};
 
 /// What an entry did.
 pub type Applied = Result<Response, RequestError>;
@@ -55,7 +56,7 @@ pub struct Model {
     keys: BTreeMap<Bytes, Vec<Change>>,
     /// Every change in order; `changes_of[revision]` is where a revision's changes begin.
     changes: Vec<Change>,
-    changes_of: Vec<usize>,
+    revision_offsets: Vec<usize>,
     /// Leases with their keys.
     leases: BTreeMap<i64, BTreeSet<Bytes>>,
     /// The rules after each entry that changed them.
@@ -73,7 +74,7 @@ impl Model {
             ttl_min,
             keys: BTreeMap::new(),
             changes: Vec::new(),
-            changes_of: vec![0, 0],
+            revision_offsets: vec![0, 0],
             leases: BTreeMap::new(),
             auth: BTreeMap::from([(0, Auth::default())]),
             alarms: BTreeSet::new(),
@@ -98,7 +99,7 @@ impl Model {
     /// Everything that changed from a revision on, in order.
     pub fn changes_from(&self, revision: i64) -> &[Change] {
         let revision = usize::try_from(revision.max(0)).expect("not negative");
-        let start = self.changes_of.get(revision).copied();
+        let start = self.revision_offsets.get(revision).copied();
         &self.changes[start.unwrap_or(self.changes.len())..]
     }
 
@@ -125,16 +126,19 @@ impl Model {
     /// Whether a user may see or renew a lease, or see all, after the last entry.
     pub fn permits_lease(
         &self,
-        who: Who<'_>,
+        identity: AuthCaller<'_>,
         lease: Option<i64>,
         writes: bool,
     ) -> Result<(), RequestError> {
-        let mut asked: Vec<_> = lease.into_iter().collect();
+        let mut lease_ids: Vec<_> = lease.into_iter().collect();
         if lease.is_none() {
-            asked.extend(self.leases());
+            lease_ids.extend(self.leases());
         }
-        let mut asked = asked.into_iter();
-        asked.try_for_each(|lease| self.auth().check_lease(who, lease, &self.leases, writes))
+        let mut lease_ids = lease_ids.into_iter();
+        lease_ids.try_for_each(|lease| {
+            self.auth()
+                .check_lease(identity, lease, &self.leases, writes)
+        })
     }
 
     fn auth(&self) -> &Auth {
@@ -142,7 +146,7 @@ impl Model {
     }
 
     fn apply_auth(&mut self, index: u64, request: &pb::InternalRaftRequest) -> Option<Applied> {
-        if !Auth::concerns(request) {
+        if !Auth::is_auth_request(request) {
             return None;
         }
         let mut auth = self.auth().clone();
@@ -155,7 +159,7 @@ impl Model {
 
     fn apply_request(&mut self, index: u64, request: &pb::InternalRaftRequest) -> Applied {
         // What only an administrator may ask for is refused by no alarm.
-        self.refuse_by_alarm(request)?;
+        self.check_alarms(request)?;
         self.auth().check(request, &self.leases)?;
         if let Some(applied) = self.apply_auth(index, request) {
             return applied;
@@ -170,8 +174,8 @@ impl Model {
             ));
         }
         if let Some(txn) = &request.txn {
-            let path = self.choose(txn);
-            self.check_path(&path)?;
+            let path = self.plan_txn(txn);
+            self.check_plan(&path)?;
             let mut response = self.write(|write| write.txn(&path));
             response.header = Some(header(self.revision));
             return Ok(Response::Txn(response));
@@ -186,7 +190,7 @@ impl Model {
             return self.revoke(revoke.id);
         }
         if let Some(alarm) = &request.alarm {
-            return Ok(Response::Alarm(self.switch_alarm(alarm)));
+            return Ok(Response::Alarm(self.apply_alarm(alarm)));
         }
         Ok(Response::Done)
     }

@@ -39,8 +39,8 @@ impl Model {
         let is_below = move |change: &&Change| change.kv.mod_revision <= compacted;
         let newest = self.keys.iter().filter_map(move |(key, versions)| {
             let newest = versions.iter().rev().find(is_below)?;
-            let stays = !newest.deleted || newest.kv.mod_revision == compacted;
-            stays.then_some((key, newest.kv.mod_revision))
+            let is_kept = !newest.deleted || newest.kv.mod_revision == compacted;
+            is_kept.then_some((key, newest.kv.mod_revision))
         });
         let newest: BTreeMap<_, _> = newest.collect();
         let all = (1..=revision).flat_map(|main| {
@@ -78,10 +78,10 @@ impl Model {
         if revision < compacted {
             return Err(RequestError::Compacted);
         }
-        let mut kvs = self.at(&request.key, &request.range_end, revision);
+        let mut kvs = self.range_at(&request.key, &request.range_end, revision);
         let count = kvs.len() as i64;
         let limit = if request.count_only { 0 } else { request.limit };
-        kvs.retain(|kv| is_within(request, kv));
+        kvs.retain(|kv| is_within_revision_bounds(request, kv));
         sort(request, &mut kvs);
         let more = limit > 0 && kvs.len() as i64 > limit;
         if limit > 0 {
@@ -116,12 +116,12 @@ impl Model {
     ) -> Result<pb::TxnResponse, RequestError> {
         let holds = |compare| self.holds_at(compare, current);
         let succeeded = request.compare.iter().all(holds);
-        let chosen = if succeeded {
+        let branch = if succeeded {
             &request.success
         } else {
             &request.failure
         };
-        let ranges = chosen
+        let ranges = branch
             .iter()
             .filter_map(|operation| match &operation.request {
                 Some(Request::RequestRange(range)) => Some(self.range(range, current, compacted)),
@@ -146,7 +146,7 @@ impl Model {
     }
 
     /// The keys of a range as they were at `revision`.
-    fn at(&self, first: &Bytes, end: &[u8], revision: i64) -> Vec<KeyValue> {
+    fn range_at(&self, first: &Bytes, end: &[u8], revision: i64) -> Vec<KeyValue> {
         let from = self.keys.range(first.clone()..);
         let keys = from
             .map(|(key, _)| key)
@@ -163,7 +163,7 @@ impl Model {
     /// Whether a condition held at `revision`. One on a range holds if it holds for each key, and one on nothing is about
     /// a key that does not exist; no value equals or differs from that one's.
     fn holds_at(&self, compare: &pb::Compare, revision: i64) -> bool {
-        let kvs = self.at(&compare.key, &compare.range_end, revision);
+        let kvs = self.range_at(&compare.key, &compare.range_end, revision);
         if kvs.is_empty() {
             return compare.target() != CompareTarget::Value
                 && holds_for(compare, &KeyValue::default());
@@ -173,7 +173,7 @@ impl Model {
 }
 
 /// Whether a key is within the bounds on revisions; 0 is no bound.
-fn is_within(request: &pb::RangeRequest, kv: &KeyValue) -> bool {
+fn is_within_revision_bounds(request: &pb::RangeRequest, kv: &KeyValue) -> bool {
     let within = |number, min, max| (min == 0 || number >= min) && (max == 0 || number <= max);
     let (min, max) = (request.min_mod_revision, request.max_mod_revision);
     let is_modified_within = within(kv.mod_revision, min, max);

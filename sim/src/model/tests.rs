@@ -38,7 +38,7 @@ fn apply(model: &mut Model, fill: impl FnOnce(&mut pb::InternalRaftRequest)) -> 
     model.apply_request(1, &request)
 }
 
-fn filled() -> Model {
+fn populated_model() -> Model {
     let mut model = Model::new(2);
     for (key, value) in [("a", "1"), ("b", "2"), ("a", "3")] {
         apply(&mut model, |request| request.put = Some(put(key, value))).unwrap();
@@ -47,8 +47,8 @@ fn filled() -> Model {
 }
 
 #[test]
-fn versions_and_revisions_count_as_in_etcd() {
-    let model = filled();
+fn versions_and_revisions_match_etcd() {
+    let model = populated_model();
     assert_eq!(model.revision(), 4);
     let a = model.get(b"a", 4).unwrap();
     assert_eq!((a.create_revision, a.mod_revision, a.version), (2, 4, 2));
@@ -59,8 +59,8 @@ fn versions_and_revisions_count_as_in_etcd() {
 }
 
 #[test]
-fn deleting_nothing_is_no_revision() {
-    let mut model = filled();
+fn empty_delete_creates_no_revision() {
+    let mut model = populated_model();
     apply(&mut model, |request| {
         request.delete_range = Some(delete("x", ""))
     })
@@ -82,8 +82,8 @@ fn deleting_nothing_is_no_revision() {
 }
 
 #[test]
-fn a_transaction_is_one_revision_and_sees_itself() {
-    let mut model = filled();
+fn transaction_creates_one_revision_and_reads_its_own_writes() {
+    let mut model = populated_model();
     let compare = pb::Compare {
         result: CompareResult::Equal as i32,
         target: CompareTarget::Version as i32,
@@ -122,8 +122,8 @@ fn a_transaction_is_one_revision_and_sees_itself() {
 }
 
 #[test]
-fn a_compaction_forbids_what_lies_below_it() {
-    let mut model = filled();
+fn compaction_rejects_older_revisions() {
+    let mut model = populated_model();
     let compaction = |revision| pb::CompactionRequest {
         revision,
         physical: false,
@@ -148,8 +148,8 @@ fn a_compaction_forbids_what_lies_below_it() {
 }
 
 #[test]
-fn a_revoked_lease_takes_its_keys_in_one_revision() {
-    let mut model = filled();
+fn lease_revocation_deletes_its_keys_in_one_revision() {
+    let mut model = populated_model();
     let grant = pb::LeaseGrantRequest { ttl: 1, id: 7 };
     let granted = apply(&mut model, |request| request.lease_grant = Some(grant));
     assert!(matches!(granted, Ok(Response::LeaseGrant(grant)) if grant.ttl == 2));
@@ -177,6 +177,6 @@ fn a_revoked_lease_takes_its_keys_in_one_revision() {
         lease: 7,
         ..put("z", "")
     };
-    let refused = apply(&mut model, |request| request.put = Some(late));
-    assert_eq!(refused, Err(RequestError::LeaseNotFound));
+    let rejected = apply(&mut model, |request| request.put = Some(late));
+    assert_eq!(rejected, Err(RequestError::LeaseNotFound));
 }

@@ -10,35 +10,35 @@ use quorate_proto::mvccpb::KeyValue;
 use super::{Change, Model, header};
 
 /// The operations that a transaction's conditions chose, all of them decided before the first is done.
-pub(super) struct Path<'a> {
+pub(super) struct TxnPlan<'a> {
     succeeded: bool,
     operations: Vec<Operation<'a>>,
 }
 
 enum Operation<'a> {
     Plain(&'a Request),
-    Nested(Path<'a>),
+    Nested(TxnPlan<'a>),
 }
 
 /// Changes that become one revision.
-pub(super) struct Write<'a> {
+pub(super) struct WriteTxn<'a> {
     model: &'a mut Model,
-    before: i64,
+    base_revision: i64,
     changed: bool,
 }
 
 impl Model {
     /// Does some changes as one revision.
-    pub(super) fn write<T>(&mut self, change: impl FnOnce(&mut Write<'_>) -> T) -> T {
-        let before = self.revision;
-        let mut write = Write {
-            before,
+    pub(super) fn write<T>(&mut self, change: impl FnOnce(&mut WriteTxn<'_>) -> T) -> T {
+        let base_revision = self.revision;
+        let mut write = WriteTxn {
+            base_revision,
             changed: false,
             model: self,
         };
         let result = change(&mut write);
         if write.changed {
-            self.revision = before + 1;
+            self.revision = base_revision + 1;
         }
         result
     }
@@ -47,38 +47,38 @@ impl Model {
         if put.lease != 0 && !self.leases.contains_key(&put.lease) {
             return Err(RequestError::LeaseNotFound);
         }
-        let keeps = put.ignore_value || put.ignore_lease;
-        if keeps && self.get(&put.key, self.revision).is_none() {
+        let needs_existing_key = put.ignore_value || put.ignore_lease;
+        if needs_existing_key && self.get(&put.key, self.revision).is_none() {
             return Err(RequestError::KeyNotFound);
         }
         Ok(())
     }
 
-    pub(super) fn choose<'a>(&self, txn: &'a pb::TxnRequest) -> Path<'a> {
+    pub(super) fn plan_txn<'a>(&self, txn: &'a pb::TxnRequest) -> TxnPlan<'a> {
         let succeeded = txn.compare.iter().all(|compare| self.holds(compare));
-        let list = if succeeded {
+        let branch = if succeeded {
             &txn.success
         } else {
             &txn.failure
         };
-        let requests = list
+        let requests = branch
             .iter()
             .filter_map(|operation| operation.request.as_ref());
         let operations = requests.map(|request| match request {
-            Request::RequestTxn(nested) => Operation::Nested(self.choose(nested)),
+            Request::RequestTxn(nested) => Operation::Nested(self.plan_txn(nested)),
             plain => Operation::Plain(plain),
         });
-        Path {
+        TxnPlan {
             succeeded,
             operations: operations.collect(),
         }
     }
 
     /// What is refused is refused before anything is done.
-    pub(super) fn check_path(&self, path: &Path<'_>) -> Result<(), RequestError> {
-        for operation in &path.operations {
+    pub(super) fn check_plan(&self, plan: &TxnPlan<'_>) -> Result<(), RequestError> {
+        for operation in &plan.operations {
             match operation {
-                Operation::Nested(path) => self.check_path(path)?,
+                Operation::Nested(plan) => self.check_plan(plan)?,
                 Operation::Plain(Request::RequestPut(put)) => self.check_put(put)?,
                 Operation::Plain(Request::RequestRange(range)) => {
                     self.range(range, self.revision, self.compacted)?;
@@ -90,16 +90,16 @@ impl Model {
     }
 }
 
-impl Write<'_> {
+impl WriteTxn<'_> {
     /// The revision as it is in the middle of the transaction.
     fn revision(&self) -> i64 {
-        self.before + i64::from(self.changed)
+        self.base_revision + i64::from(self.changed)
     }
 
     pub(super) fn put(&mut self, put: &pb::PutRequest) -> pb::PutResponse {
         let previous = self.model.get(&put.key, self.revision()).cloned();
         let old = previous.clone().unwrap_or_default();
-        let revision = self.begin();
+        let revision = self.begin_revision();
         let lease = if put.ignore_lease {
             old.lease
         } else {
@@ -125,7 +125,7 @@ impl Write<'_> {
         if let Some(keys) = self.model.leases.get_mut(&lease) {
             keys.insert(put.key.clone());
         }
-        self.note(Change {
+        self.record_change(Change {
             kv,
             deleted: false,
             before: previous.clone(),
@@ -157,25 +157,25 @@ impl Write<'_> {
         let Some(before) = self.model.get(key, self.revision()).cloned() else {
             return;
         };
-        let mod_revision = self.begin();
+        let mod_revision = self.begin_revision();
         self.detach(before.lease, key);
         let kv = KeyValue {
             key: key.clone(),
             mod_revision,
             ..KeyValue::default()
         };
-        self.note(Change {
+        self.record_change(Change {
             kv,
             deleted: true,
             before: Some(before),
         });
     }
 
-    pub(super) fn txn(&mut self, path: &Path<'_>) -> pb::TxnResponse {
+    pub(super) fn txn(&mut self, plan: &TxnPlan<'_>) -> pb::TxnResponse {
         let mut responses = Vec::new();
-        for operation in &path.operations {
+        for operation in &plan.operations {
             let response = match operation {
-                Operation::Nested(path) => Response::ResponseTxn(self.txn(path)),
+                Operation::Nested(plan) => Response::ResponseTxn(self.txn(plan)),
                 Operation::Plain(Request::RequestPut(put)) => Response::ResponsePut(self.put(put)),
                 Operation::Plain(Request::RequestDeleteRange(delete)) => {
                     Response::ResponseDeleteRange(self.delete(delete))
@@ -192,25 +192,25 @@ impl Write<'_> {
         pb::TxnResponse {
             // That of a nested one stays empty in etcd, too.
             header: Some(header(0)),
-            succeeded: path.succeeded,
+            succeeded: plan.succeeded,
             responses,
         }
     }
 
     fn range(&self, request: &pb::RangeRequest) -> pb::RangeResponse {
-        let answer = self
+        let response = self
             .model
             .range(request, self.revision(), self.model.compacted);
-        answer.expect("checked before the first write")
+        response.expect("checked before the first write")
     }
 
     /// The first change makes the revision.
-    fn begin(&mut self) -> i64 {
+    fn begin_revision(&mut self) -> i64 {
         if !self.changed {
             self.changed = true;
-            self.model.changes_of.push(self.model.changes.len());
+            self.model.revision_offsets.push(self.model.changes.len());
         }
-        self.before + 1
+        self.base_revision + 1
     }
 
     fn detach(&mut self, lease: i64, key: &Bytes) {
@@ -219,7 +219,7 @@ impl Write<'_> {
         }
     }
 
-    fn note(&mut self, change: Change) {
+    fn record_change(&mut self, change: Change) {
         let versions = self.model.keys.entry(change.kv.key.clone()).or_default();
         versions.push(change.clone());
         self.model.changes.push(change);

@@ -1,6 +1,6 @@
 //! Cases that were written from what a bug does, without a shrinker: what a small run of it looks like to a person.
 
-use quorate_core::museum::Exhibit;
+use quorate_core::museum::BugInfo;
 
 use crate::run::run_scenario;
 use crate::scenario::Scenario;
@@ -14,8 +14,8 @@ const CASES: &[(&str, &str)] = &[
 ];
 
 /// How many events the written case of a bug has until it fails, if there is one. The bug must be planted.
-pub(super) fn events(exhibit: &Exhibit) -> Option<u64> {
-    let (file, text) = CASES.iter().find(|(id, _)| *id == exhibit.id)?;
+pub(super) fn events(bug_info: &BugInfo) -> Option<u64> {
+    let (file, text) = CASES.iter().find(|(id, _)| *id == bug_info.id)?;
     let scenario = Scenario::parse(file, text).expect("a good scenario");
     let report = run_scenario(&scenario, scenario.seed.unwrap_or(0), false);
     report.failure.map(|_| report.events)
@@ -24,16 +24,16 @@ pub(super) fn events(exhibit: &Exhibit) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_core::museum::{find, plant};
+    use quorate_core::museum::{find, inject};
 
     #[test]
-    fn each_written_case_fails_with_its_bug_alone() {
+    fn reference_scenarios_fail_only_with_their_bug() {
         for (id, _) in CASES {
-            let exhibit = find(id).expect("a bug");
-            assert_eq!(events(exhibit), None, "{id}");
-            plant(Some(exhibit.bug));
-            assert!(events(exhibit).is_some(), "{id}");
-            plant(None);
+            let bug_info = find(id).expect("a bug");
+            assert_eq!(events(bug_info), None, "{id}");
+            inject(Some(bug_info.bug));
+            assert!(events(bug_info).is_some(), "{id}");
+            inject(None);
         }
     }
 }

@@ -3,8 +3,9 @@
 //! Everything that the page shows is in it as data; what draws it is written in `web` (TypeScript, compiled to `page.js`
 //! there). Texts of users are data like all others: the page makes text of them, never markup.
 
-mod choose;
-mod run;
+mod encode;
+mod select;
+pub use crate::compat::page::*;
 #[cfg(test)]
 mod tests;
 
@@ -18,16 +19,16 @@ use crate::evidence::Evidence;
 use crate::record::Record;
 use crate::run::Failure;
 
-const LOOK: &str = include_str!("look.css");
+const BASE_STYLE: &str = include_str!("look.css");
 const STYLE: &str = include_str!("web/page.css");
 const SCRIPT: &str = include_str!("web/page.js");
 /// What a browser may do with the page: run what is in it, and load nothing.
-const POLICY: &str =
+const CONTENT_SECURITY_POLICY: &str =
     "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; img-src data:";
 
 /// What a page is about.
 #[derive(Clone, Debug)]
-pub struct Page<'a> {
+pub struct HtmlReport<'a> {
     /// Scenario and seed.
     pub title: &'a str,
     /// The command that makes the run again.
@@ -52,7 +53,7 @@ pub struct Findings<'a> {
     /// The smallest scenario that fails in the same way, as a file has it.
     pub shrunk: Option<String>,
     /// The nearest run that passes.
-    pub other: Option<Other<'a>>,
+    pub other: Option<PassingRun<'a>>,
 }
 
 /// Whether the failure needs a fault.
@@ -61,12 +62,12 @@ pub struct Fault {
     /// What the fault is, and which members it hits when.
     pub name: String,
     /// Whether the run fails without it, too.
-    pub need: Need,
+    pub need: FaultRole,
 }
 
 /// What a fault has to do with a failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Need {
+pub enum FaultRole {
     /// Without it nothing fails.
     Needed,
     /// It fails without it, too.
@@ -77,7 +78,7 @@ pub enum Need {
 
 /// A run that is nearly the same, and does not fail.
 #[derive(Clone, Debug)]
-pub struct Other<'a> {
+pub struct PassingRun<'a> {
     /// In which it differs: the change that was made.
     pub change: String,
     /// It.
@@ -89,18 +90,18 @@ pub struct Other<'a> {
 }
 
 /// The page as a file has it.
-pub fn html(page: &Page<'_>) -> String {
-    render(page, default_headline(page).as_ref())
+pub fn html(report: &HtmlReport<'_>) -> String {
+    render(report, default_headline(report).as_ref())
 }
 
 /// The headline of a failed run, from the findings in the page itself.
-fn default_headline(page: &Page<'_>) -> Option<Headline> {
-    let mut headline = Headline::new(page.failure?, page.record, page.command);
-    let Findings { origin, faults, .. } = &page.findings;
-    let needed = faults.iter().filter(|it| it.need != Need::NotNeeded);
+fn default_headline(report: &HtmlReport<'_>) -> Option<Headline> {
+    let mut headline = Headline::new(report.failure?, report.record, report.command);
+    let Findings { origin, faults, .. } = &report.findings;
+    let needed = faults.iter().filter(|it| it.need != FaultRole::NotNeeded);
     let names: Vec<_> = needed.map(|it| it.name.as_str()).collect();
     if !names.is_empty() {
-        let is_ordered = faults.iter().any(|it| it.need == Need::InThisOrder);
+        let is_ordered = faults.iter().any(|it| it.need == FaultRole::InThisOrder);
         headline.faults = list_faults(&names, is_ordered);
     } else if !faults.is_empty() {
         headline.faults = "none of the faults listed below".to_owned();
@@ -111,64 +112,66 @@ fn default_headline(page: &Page<'_>) -> Option<Headline> {
     })
 }
 
-fn render(page: &Page<'_>, headline: Option<&Headline>) -> String {
-    let evidence = page.failure.map(|failure| page.record.evidence(failure));
+fn render(report: &HtmlReport<'_>, headline: Option<&Headline>) -> String {
+    let evidence = report
+        .failure
+        .map(|failure| report.record.evidence(failure));
     let Evidence {
         rule,
-        seen,
-        mut moments,
+        seen: observed,
+        moments: mut event_indexes,
         members,
     } = evidence.unwrap_or_default();
-    let findings = &page.findings;
+    let findings = &report.findings;
     let origin = findings
         .origin
-        .map(|it| (it, page.record.at_number(it.event)));
-    if let Some((_, moment)) = origin
-        && let Err(place) = moments.binary_search(&moment)
+        .map(|it| (it, report.record.at_number(it.event)));
+    if let Some((_, event_index)) = origin
+        && let Err(position) = event_indexes.binary_search(&event_index)
     {
-        moments.insert(place, moment);
+        event_indexes.insert(position, event_index);
     }
-    let (here, there) = findings.other.as_ref().and_then(|it| it.differs).unzip();
-    let marked: Vec<_> = moments.iter().copied().chain(here).collect();
-    let places = choose::choose(page.record, &marked);
-    let run = run::tell(page.record, &places);
-    let find = |moment: &usize| places.binary_search(moment).ok();
+    let (failing_event, passing_event) = findings.other.as_ref().and_then(|it| it.differs).unzip();
+    let marked: Vec<_> = event_indexes.iter().copied().chain(failing_event).collect();
+    let shown = select::select_events(report.record, &marked);
+    let run = encode::encode_run(report.record, &shown);
+    let find = |event_index: &usize| shown.binary_search(event_index).ok();
     let other = findings.other.as_ref().map(|other| {
-        let there_places = choose::around(other.record, there.unwrap_or(0));
-        let run = run::tell(other.record, &there_places);
+        let other_shown = select::around(other.record, passing_event.unwrap_or(0));
+        let run = encode::encode_run(other.record, &other_shown);
         json!({
             "change": other.change,
             "firstDifference": other.first_difference,
-            "here": here.as_ref().and_then(find),
-            "there": there.and_then(|there| there_places.binary_search(&there).ok()),
+            "here": failing_event.as_ref().and_then(find),
+            "there": passing_event.and_then(|passing_event| other_shown.binary_search(&passing_event).ok()),
             "run": run,
         })
     });
     let faults = findings.faults.iter().map(|fault| {
         let need = match fault.need {
-            Need::Needed => "needed",
-            Need::NotNeeded => "not needed",
-            Need::InThisOrder => "needed, in this order",
+            FaultRole::Needed => "needed",
+            FaultRole::NotNeeded => "not needed",
+            FaultRole::InThisOrder => "needed, in this order",
         };
         json!({"name": fault.name, "need": need})
     });
-    let verdict = page.failure.zip(headline).map(|(failure, headline)| {
+    let verdict = report.failure.zip(headline).map(|(failure, headline)| {
         json!({
             "anomaly": headline.anomaly,
             "faults": headline.faults,
             "hint": headline.hint,
             "property": failure.checker,
             "rule": rule,
-            "seen": seen,
-            "origin": origin.map(|(it, moment)| json!({"text": it.sentence(page.record), "event": find(&moment)})),
-            "evidence": moments.iter().filter_map(find).collect::<Vec<_>>(),
-            "members": members.iter().map(|it| page.record.name(*it)).collect::<Vec<_>>(),
+            "seen": observed,
+            "origin": origin.map(|(it, event_index)| json!({"text": it.sentence(report.record), "event": find(&event_index)})),
+            "evidence": event_indexes.iter().filter_map(find).collect::<Vec<_>>(),
+            "members": members.iter().map(|it| report.record.name(*it)).collect::<Vec<_>>(),
         })
     });
     let data = json!({
-        "title": page.title,
-        "command": page.command,
-        "schedule": page.schedule,
+        "title": report.title,
+        "command": report.command,
+        "schedule": report.schedule,
         "verdict": verdict,
         "faults": faults.collect::<Vec<_>>(),
         "shrunk": findings.shrunk,
@@ -179,27 +182,31 @@ fn render(page: &Page<'_>, headline: Option<&Headline>) -> String {
     let data = data.to_string().replace('<', "\\u003c");
     format!(
         "<!doctype html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\">\n\
-         <meta http-equiv=\"Content-Security-Policy\" content=\"{POLICY}\">\n\
+         <meta http-equiv=\"Content-Security-Policy\" content=\"{CONTENT_SECURITY_POLICY}\">\n\
          <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\n\
-         <title>Quorate simulation report</title>\n<style>\n{LOOK}\n{STYLE}</style>\n</head>\n<body>\n\
+         <title>Quorate simulation report</title>\n<style>\n{BASE_STYLE}\n{STYLE}</style>\n</head>\n<body>\n\
          <noscript>This report needs JavaScript. It is self-contained and loads nothing from the network.</noscript>\n\
          <script type=\"application/json\" id=\"data\">{data}</script>\n<script>\n{SCRIPT}</script>\n</body>\n</html>\n"
     )
 }
 
 /// Writes the page to a file; what was there before is replaced at once, so that no browser opens a half of it.
-pub fn write(path: &Path, page: &Page<'_>) -> io::Result<()> {
-    replace_file(path, &html(page))
+pub fn write(path: &Path, report: &HtmlReport<'_>) -> io::Result<()> {
+    replace_file(path, &html(report))
 }
 
 /// Like [`write()`], but starts the report of a failed run with the given headline.
-pub fn write_with_headline(path: &Path, page: &Page<'_>, headline: &Headline) -> io::Result<()> {
-    replace_file(path, &render(page, Some(headline)))
+pub fn write_with_headline(
+    path: &Path,
+    report: &HtmlReport<'_>,
+    headline: &Headline,
+) -> io::Result<()> {
+    replace_file(path, &render(report, Some(headline)))
 }
 
 fn replace_file(path: &Path, html: &str) -> io::Result<()> {
-    let mut beside = path.as_os_str().to_owned();
-    beside.push(".new");
-    std::fs::write(&beside, html)?;
-    std::fs::rename(&beside, path)
+    let mut temporary = path.as_os_str().to_owned();
+    temporary.push(".new");
+    std::fs::write(&temporary, html)?;
+    std::fs::rename(&temporary, path)
 }

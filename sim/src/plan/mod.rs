@@ -8,11 +8,12 @@ pub(crate) mod kinds;
 
 use std::fmt;
 
-pub use kinds::{ALTERED, KINDS, LOST_QUORUM, is_drill};
+pub use kinds::{ALTERED, KINDS, LOST_QUORUM, is_recovery_test};
 
+pub use crate::compat::plan::*;
 use crate::labels::fault_label;
 use crate::random::Stream;
-use kinds::{Lot, Share};
+use kinds::{Frequency, SampleContext};
 
 const MILLISECOND: u64 = 1_000_000;
 const SECOND: u64 = 1000 * MILLISECOND;
@@ -85,7 +86,7 @@ pub enum Kind {
     /// The disk answers nothing until the fault ends.
     StalledDisk,
     /// A sector changes where it lies.
-    Rot(RotPlace),
+    Rot(RotTarget),
     /// Something in the data of a member is not what it was, and nothing on its disk shows that.
     Alter(Alteration),
     /// A drill, on copies of the disks: fewer than a quorum of the members are left for ever.
@@ -99,9 +100,9 @@ pub enum Kind {
     /// The machine is suspended: process and monotonic clock stand still.
     Suspend,
     /// Links are cut.
-    Partition(Shape, Way),
+    Partition(Shape, Direction),
     /// Links are cut and healed in turn, each for so long.
-    Flap(Shape, Way, u64),
+    Flap(Shape, Direction, u64),
     /// The target's links take so many times as long.
     SlowLinks(u64),
     /// The target's links lose so many messages in a million.
@@ -126,7 +127,7 @@ pub enum Kind {
 
 /// Which files rot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RotPlace {
+pub enum RotTarget {
     /// Any of them.
     Anywhere,
     /// The log's.
@@ -170,7 +171,7 @@ pub enum Shape {
 
 /// In which direction links are cut.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Way {
+pub enum Direction {
     /// Both.
     Both,
     /// From the target's side to the others.
@@ -276,13 +277,13 @@ const LEADER_PPM: u32 = 350_000;
 
 impl Swarm {
     /// The mixture of a run, in which each kind is absent half of the time.
-    pub fn draw(stream: &mut Stream, election_ns: u64) -> Self {
+    pub fn sample(stream: &mut Stream, election_ns: u64) -> Self {
         let weights = KINDS.iter().map(|kind| {
             let weight = match stream.chance(500_000) {
                 true => 0,
                 false => stream.between(1, 10),
             };
-            let is_rare = kinds::named(kind).share == Share::Small;
+            let is_rare = kinds::spec_by_name(kind).frequency == Frequency::Rare;
             (*kind, if is_rare { weight.div_ceil(4) } else { weight })
         });
         let weights = weights.collect();
@@ -300,8 +301,8 @@ impl Swarm {
         let mut faults = Vec::new();
         let mut at_ns = stream.with_tail(self.interval_ns);
         while at_ns < end_ns {
-            if let Some(name) = self.draw_kind(stream) {
-                let kind = draw_kind(stream, name, members, self.length_ns);
+            if let Some(name) = self.sample_kind(stream) {
+                let kind = sample_kind(stream, name, members, self.length_ns);
                 faults.push(Fault {
                     name: format!("{name}-{}", faults.len()),
                     kind,
@@ -318,13 +319,13 @@ impl Swarm {
         faults
     }
 
-    fn draw_kind(&self, stream: &mut Stream) -> Option<&'static str> {
+    fn sample_kind(&self, stream: &mut Stream) -> Option<&'static str> {
         let total = self.weights.iter().map(|(_, weight)| weight).sum::<u64>();
-        let mut left = (total > 0).then(|| stream.below(total))?;
+        let mut remaining = (total > 0).then(|| stream.below(total))?;
         for &(kind, weight) in &self.weights {
-            match left.checked_sub(weight) {
+            match remaining.checked_sub(weight) {
                 None => return Some(kind),
-                Some(rest) => left = rest,
+                Some(rest) => remaining = rest,
             }
         }
         None
@@ -332,8 +333,8 @@ impl Swarm {
 }
 
 /// A fault of this name, with its numbers drawn.
-pub fn draw_kind(stream: &mut Stream, name: &str, members: u64, length_ns: u64) -> Kind {
-    (kinds::named(name).draw)(&mut Lot {
+pub fn sample_kind(stream: &mut Stream, name: &str, members: u64, length_ns: u64) -> Kind {
+    (kinds::spec_by_name(name).sample)(&mut SampleContext {
         stream,
         members,
         length_ns,
@@ -403,7 +404,7 @@ impl fmt::Display for Fault {
             write!(f, " ({parameters})")?;
         }
         match target {
-            _ if kind.row().hits_all => Ok(()),
+            _ if kind.spec().targets_all => Ok(()),
             Target::Any => f.write_str(" on a random member"),
             Target::Leader => f.write_str(" on the leader"),
             Target::Follower => f.write_str(" on a follower"),
@@ -428,18 +429,21 @@ fn parameters(kind: &Kind) -> Option<String> {
     Some(match kind {
         Kind::Fuse(operations) => format!("after {operations} more disk operations"),
         Kind::FullDisk(bytes) => format!("{bytes} bytes free"),
-        Kind::SlowDisk(times) | Kind::SlowLinks(times) => format!("{times} times slower"),
-        Kind::Rot(RotPlace::Anywhere) => "any file".to_owned(),
-        Kind::Rot(RotPlace::Log) => "WAL".to_owned(),
-        Kind::Rot(RotPlace::Image) => "checkpoint".to_owned(),
+        Kind::SlowDisk(factor) | Kind::SlowLinks(factor) => format!("{factor} times slower"),
+        Kind::Rot(RotTarget::Anywhere) => "any file".to_owned(),
+        Kind::Rot(RotTarget::Log) => "WAL".to_owned(),
+        Kind::Rot(RotTarget::Image) => "checkpoint".to_owned(),
         Kind::Alter(Alteration::Value) => "wrong value".to_owned(),
         Kind::Alter(Alteration::Revision) => "wrong revision".to_owned(),
         Kind::Alter(Alteration::Missing) => "missing key".to_owned(),
         Kind::Alter(Alteration::Extra) => "extra key".to_owned(),
-        Kind::Partition(shape, way) => partition(*shape, *way),
-        Kind::Flap(shape, way, period_ns) => {
+        Kind::Partition(shape, direction) => partition(*shape, *direction),
+        Kind::Flap(shape, direction, period_ns) => {
             let period_ms = period_ns / MILLISECOND;
-            format!("{}, toggles every {period_ms} ms", partition(*shape, *way))
+            format!(
+                "{}, toggles every {period_ms} ms",
+                partition(*shape, *direction)
+            )
         }
         Kind::LossyLinks(ppm) => format!("{:.1}%", f64::from(*ppm) / 1e4),
         Kind::NarrowLinks(bytes) => format!("{bytes} bytes/s"),
@@ -449,7 +453,7 @@ fn parameters(kind: &Kind) -> Option<String> {
     })
 }
 
-fn partition(shape: Shape, way: Way) -> String {
+fn partition(shape: Shape, direction: Direction) -> String {
     let shape = match shape {
         Shape::Isolate => "one member isolated".to_owned(),
         Shape::Split(size) => format!("a group of {size} isolated"),
@@ -457,10 +461,10 @@ fn partition(shape: Shape, way: Way) -> String {
         Shape::Bridge => "two halves with a bridge member".to_owned(),
         Shape::Shatter => "all members isolated".to_owned(),
     };
-    match way {
-        Way::Both => shape,
-        Way::Out => format!("{shape}, outbound only"),
-        Way::In => format!("{shape}, inbound only"),
+    match direction {
+        Direction::Both => shape,
+        Direction::Out => format!("{shape}, outbound only"),
+        Direction::In => format!("{shape}, inbound only"),
     }
 }
 
@@ -470,18 +474,18 @@ mod tests {
     use crate::random::Purpose;
 
     #[test]
-    fn every_kind_is_drawn_under_its_own_name() {
+    fn sampled_kind_matches_its_name() {
         let stream = &mut Stream::new(1, Purpose::Options, 0);
         for name in KINDS {
-            assert_eq!(draw_kind(stream, name, 3, SECOND).name(), *name);
+            assert_eq!(sample_kind(stream, name, 3, SECOND).name(), *name);
         }
     }
 
     #[test]
-    fn a_fault_is_described_with_its_parameters_target_and_times() {
+    fn display_shows_parameters_target_and_times() {
         let fault = Fault {
             name: "cut".to_owned(),
-            kind: Kind::Partition(Shape::Isolate, Way::Out),
+            kind: Kind::Partition(Shape::Isolate, Direction::Out),
             target: Target::Leader,
             from: Trigger::At(2 * SECOND),
             until: Trigger::At(SECOND / 2),
@@ -496,9 +500,9 @@ mod tests {
     }
 
     #[test]
-    fn a_plan_ends_before_the_run_does_and_holds_only_what_has_weight() {
+    fn plan_respects_end_time_and_weights() {
         let stream = &mut Stream::new(1, Purpose::Options, 0);
-        let mut swarm = Swarm::draw(stream, SECOND);
+        let mut swarm = Swarm::sample(stream, SECOND);
         swarm.interval_ns = 100 * MILLISECOND;
         for (kind, weight) in &mut swarm.weights {
             *weight = u64::from(*kind == "pause" || *kind == "reset");

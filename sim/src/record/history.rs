@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 use quorate_core::types::MemberId;
 use quorate_proto::mvccpb::KeyValue;
 
-use super::Moment;
+use super::EventIndex;
 
 /// The values that something had, by when it got them; `None` while it was not there.
 #[derive(Clone, Debug)]
-pub struct History<T>(Vec<(Moment, Option<T>)>);
+pub struct History<T>(Vec<(EventIndex, Option<T>)>);
 
 /// The histories of things that are named by a key.
 #[derive(Clone, Debug)]
@@ -99,23 +99,23 @@ impl<K, T> Default for Table<K, T> {
 
 impl<T: PartialEq> History<T> {
     /// What it was at a moment.
-    pub fn at(&self, moment: Moment) -> Option<&T> {
-        let after = self.0.partition_point(|(since, _)| *since <= moment);
+    pub fn at(&self, event_index: EventIndex) -> Option<&T> {
+        let after = self.0.partition_point(|(since, _)| *since <= event_index);
         self.0[..after].last().and_then(|(_, value)| value.as_ref())
     }
 
     /// Every value with the moment at which it came.
-    pub fn changes(&self) -> impl DoubleEndedIterator<Item = (Moment, Option<&T>)> {
+    pub fn changes(&self) -> impl DoubleEndedIterator<Item = (EventIndex, Option<&T>)> {
         self.0.iter().map(|(since, value)| (*since, value.as_ref()))
     }
 
-    fn note(&mut self, moment: Moment, value: Option<T>) {
+    fn set(&mut self, event_index: EventIndex, value: Option<T>) {
         match self.0.last_mut() {
             None if value.is_none() => {}
             Some((_, last)) if *last == value => {}
             // Only what it was after an event counts.
-            Some((since, last)) if *since == moment => *last = value,
-            _ => self.0.push((moment, value)),
+            Some((since, last)) if *since == event_index => *last = value,
+            _ => self.0.push((event_index, value)),
         }
     }
 }
@@ -132,28 +132,28 @@ impl<K: Clone + Ord, T: PartialEq> Table<K, T> {
     }
 
     /// What one of them was at a moment.
-    pub fn at(&self, key: &K, moment: Moment) -> Option<&T> {
-        self.get(key)?.at(moment)
+    pub fn at(&self, key: &K, event_index: EventIndex) -> Option<&T> {
+        self.get(key)?.at(event_index)
     }
 
     /// One of them is this from now on.
-    pub fn note(&mut self, moment: Moment, key: K, value: Option<T>) {
-        self.0.entry(key).or_default().note(moment, value);
+    pub fn set(&mut self, event_index: EventIndex, key: K, value: Option<T>) {
+        self.0.entry(key).or_default().set(event_index, value);
     }
 
     /// Those that lie in a range of keys are these from now on, and no others. Both are in order.
-    pub(crate) fn note_all(
+    pub(crate) fn replace_range(
         &mut self,
-        moment: Moment,
+        event_index: EventIndex,
         range: std::ops::RangeInclusive<K>,
         values: impl IntoIterator<Item = (K, T)>,
     ) {
         let mut values: BTreeMap<K, T> = values.into_iter().collect();
         for (key, history) in self.0.range_mut(range) {
-            history.note(moment, values.remove(key));
+            history.set(event_index, values.remove(key));
         }
         for (key, value) in values {
-            self.note(moment, key, Some(value));
+            self.set(event_index, key, Some(value));
         }
     }
 }
@@ -163,18 +163,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_history_tells_of_any_moment() {
+    fn lookup_returns_the_value_at_any_event() {
         let mut table = Table::default();
-        for (moment, value) in [
+        for (event_index, value) in [
             (3, Some("a")),
             (5, Some("a")),
             (7, None),
             (9, Some("b")),
             (9, Some("c")),
         ] {
-            table.note(moment, 1, value);
+            table.set(event_index, 1, value);
         }
-        let at = |moment| table.at(&1, moment).copied();
+        let at = |event_index| table.at(&1, event_index).copied();
         assert_eq!(
             [at(2), at(3), at(6), at(7), at(8), at(9)],
             [None, Some("a"), Some("a"), None, None, Some("c")]
@@ -183,11 +183,11 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_named_any_more_is_gone() {
+    fn replace_range_removes_omitted_keys() {
         let mut table = Table::default();
-        table.note_all(1, (1, 0)..=(1, 9), [((1, 2), "x"), ((1, 3), "y")]);
-        table.note(1, (2, 2), Some("other"));
-        table.note_all(4, (1, 0)..=(1, 9), [((1, 3), "z")]);
+        table.replace_range(1, (1, 0)..=(1, 9), [((1, 2), "x"), ((1, 3), "y")]);
+        table.set(1, (2, 2), Some("other"));
+        table.replace_range(4, (1, 0)..=(1, 9), [((1, 3), "z")]);
         assert_eq!(table.at(&(1, 2), 3), Some(&"x"));
         assert_eq!(table.at(&(1, 2), 4), None);
         assert_eq!(table.at(&(1, 3), 4), Some(&"z"));

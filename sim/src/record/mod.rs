@@ -12,13 +12,13 @@
 //!       └── ticket ──────────────────── request id ┘
 //! ```
 
-mod gather;
+mod capture;
+mod describe;
 pub mod history;
 mod notes;
 pub mod path;
-mod plain;
-mod tell;
-pub mod words;
+mod simplify;
+pub mod summary;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -27,9 +27,10 @@ use std::fmt;
 use quorate_core::types::MemberId;
 use quorate_proto::raftpb::MessageType;
 
+pub use crate::compat::record::*;
 use crate::history::History;
 use history::Histories;
-use words::Span;
+use summary::KeyRange;
 
 thread_local! {
     /// The record of the run that is made on this thread.
@@ -37,7 +38,7 @@ thread_local! {
 }
 
 /// A place in [`Record::events`].
-pub type Moment = usize;
+pub type EventIndex = usize;
 
 /// A run, as it happened.
 #[derive(Clone, Debug, Default)]
@@ -61,13 +62,13 @@ pub struct Record {
     /// What clients of registers saw, for judges that know nothing of the run.
     pub registers: History,
     /// The draws of the run, if its decisions were logged (by `decisions::record`).
-    pub draws: Vec<Draw>,
+    pub draws: Vec<RandomChoice>,
     /// The lines of the readable trace: line `n` is that of event number `n + 1`.
     lines: Vec<Box<str>>,
     /// Where things that are named from outside are found.
-    under_way: BTreeMap<(MemberId, MemberId, u64), usize>,
-    open: BTreeMap<(Place, u64), usize>,
-    tickets: BTreeMap<u64, usize>,
+    message_indexes: BTreeMap<(MemberId, MemberId, u64), usize>,
+    operation_indexes: BTreeMap<(EventLocation, u64), usize>,
+    ticket_operations: BTreeMap<u64, usize>,
 }
 
 /// Something that happened.
@@ -78,16 +79,16 @@ pub struct Event {
     /// When.
     pub at_ns: u64,
     /// Where.
-    pub place: Place,
+    pub place: EventLocation,
     /// What.
-    pub what: What,
+    pub what: EventKind,
 }
 
 /// Something that was left to chance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Draw {
+pub struct RandomChoice {
     /// The last event before it.
-    pub after: Moment,
+    pub after: EventIndex,
     /// What for, as a number (`random::Purpose`).
     pub purpose: u64,
     /// The member or client that it is for.
@@ -100,7 +101,7 @@ pub struct Draw {
 
 /// Where something happens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Place {
+pub enum EventLocation {
     /// At a member.
     Member(MemberId),
     /// At a client that reads and writes.
@@ -117,7 +118,7 @@ pub enum Place {
 
 /// What happens.
 #[derive(Clone, Debug, PartialEq)]
-pub enum What {
+pub enum EventKind {
     /// A message leaves.
     Sends(usize),
     /// A message arrives, or would have if its member had been up.
@@ -137,7 +138,7 @@ pub enum What {
     /// The client hears the answer, or gives up.
     Ends(usize),
     /// A watcher is told something.
-    Told(Told),
+    Told(WatchDelivery),
     /// A fault of the plan, by its place there, begins.
     FaultBegins(usize, &'static str),
     /// It is over.
@@ -182,7 +183,7 @@ pub struct Position {
 
 /// What a watcher is told.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Told {
+pub struct WatchDelivery {
     /// The watcher.
     pub watcher: usize,
     /// The first revision and the last one, if there are events.
@@ -190,7 +191,7 @@ pub struct Told {
     /// In short.
     pub text: String,
     /// The keys.
-    pub keys: Vec<Span>,
+    pub keys: Vec<KeyRange>,
 }
 
 /// A message between members.
@@ -215,16 +216,16 @@ pub struct Message {
     /// Whether it refuses.
     pub rejects: bool,
     /// When it was sent.
-    pub sent: Moment,
+    pub sent: EventIndex,
     /// When it arrived; several times if it was repeated.
-    pub arrived: Vec<Moment>,
+    pub arrived: Vec<EventIndex>,
     /// Why it was lost, if it was.
     pub lost: Option<&'static str>,
 }
 
 /// What became of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
+pub enum DeliveryStatus {
     /// The run was over first.
     UnderWay,
     /// It arrived once.
@@ -245,30 +246,30 @@ pub struct Entry {
     /// What it does, in short.
     pub text: String,
     /// The keys that it speaks of.
-    pub keys: Vec<Span>,
+    pub keys: Vec<KeyRange>,
 }
 
 /// What a client asked for, from call to answer.
 #[derive(Clone, Debug)]
 pub struct Operation {
     /// The client that asked.
-    pub by: Place,
+    pub by: EventLocation,
     /// Which member.
     pub member: MemberId,
     /// What, in short.
     pub text: String,
     /// The keys that it speaks of.
-    pub keys: Vec<Span>,
+    pub keys: Vec<KeyRange>,
     /// The id under which it stands in the log, once it has one.
     pub ticket: Option<u64>,
     /// When it began.
-    pub began: Moment,
+    pub began: EventIndex,
     /// When it reached the member.
-    pub asked: Option<Moment>,
+    pub asked: Option<EventIndex>,
     /// When the member answered.
-    pub answered: Option<Moment>,
+    pub answered: Option<EventIndex>,
     /// When the client heard of it or gave up.
-    pub ended: Option<Moment>,
+    pub ended: Option<EventIndex>,
     /// What the client heard; nothing if it does not know what became of it.
     pub answer: Option<String>,
     /// What the member said, which the client need not have heard.
@@ -296,7 +297,7 @@ pub(crate) fn end() -> Record {
 }
 
 /// Whether the run that begins now is recorded.
-pub(crate) fn is_on() -> bool {
+pub(crate) fn is_enabled() -> bool {
     RECORD.with_borrow(Option::is_some)
 }
 
@@ -310,7 +311,7 @@ pub(crate) fn add(add: impl FnOnce(&mut Record)) {
 }
 
 impl Entries {
-    pub(crate) fn of(entries: &[quorate_proto::raftpb::Entry]) -> Self {
+    pub(crate) fn from_entries(entries: &[quorate_proto::raftpb::Entry]) -> Self {
         let mut runs: Vec<(u64, u64, u64)> = Vec::new();
         for entry in entries {
             match runs.last_mut() {
@@ -327,9 +328,9 @@ impl Entries {
     }
 
     /// Whether an entry is among them.
-    pub fn hold(&self, index: u64, term: u64) -> bool {
+    pub fn contains(&self, index: u64, term: u64) -> bool {
         let mut runs = self.0.iter();
-        runs.any(|&(first, last, of)| of == term && (first..=last).contains(&index))
+        runs.any(|&(first, last, run_term)| run_term == term && (first..=last).contains(&index))
     }
 
     /// The term of the entry with this index, if it is among them.
@@ -347,11 +348,11 @@ impl Entries {
 
 impl fmt::Display for Entries {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (place, (first, last, term)) in self.0.iter().enumerate() {
-            let and = if place > 0 { ", " } else { "" };
+        for (position, (first, last, term)) in self.0.iter().enumerate() {
+            let separator = if position > 0 { ", " } else { "" };
             match first == last {
-                true => write!(f, "{and}entry {first} of term {term}")?,
-                false => write!(f, "{and}entries {first} to {last} of term {term}")?,
+                true => write!(f, "{separator}entry {first} of term {term}")?,
+                false => write!(f, "{separator}entries {first} to {last} of term {term}")?,
             }
         }
         Ok(())
@@ -361,8 +362,8 @@ impl fmt::Display for Entries {
 impl Record {
     /// The line of the readable trace with this number.
     pub fn line(&self, number: u64) -> Option<&str> {
-        let place = usize::try_from(number.checked_sub(1)?).ok()?;
-        self.lines.get(place).map(|line| &**line)
+        let position = usize::try_from(number.checked_sub(1)?).ok()?;
+        self.lines.get(position).map(|line| &**line)
     }
 
     /// What people call a member.
@@ -372,70 +373,73 @@ impl Record {
     }
 
     /// What people call a place.
-    pub fn place(&self, place: Place) -> String {
-        match place {
-            Place::Member(member) => self.name(member),
-            Place::Client(number) => format!("client {number}"),
-            Place::Watcher(number) => format!("watcher {number}"),
-            Place::Judge => "checker".to_owned(),
-            Place::Operator => "operator".to_owned(),
-            Place::Everywhere => "all".to_owned(),
+    pub fn location_name(&self, location: EventLocation) -> String {
+        match location {
+            EventLocation::Member(member) => self.name(member),
+            EventLocation::Client(number) => format!("client {number}"),
+            EventLocation::Watcher(number) => format!("watcher {number}"),
+            EventLocation::Judge => "checker".to_owned(),
+            EventLocation::Operator => "operator".to_owned(),
+            EventLocation::Everywhere => "all".to_owned(),
         }
     }
 
     /// What became of a message.
-    pub fn fate(&self, message: &Message) -> Fate {
+    pub fn delivery_status(&self, message: &Message) -> DeliveryStatus {
         let Some(&arrived) = message.arrived.first() else {
             return match message.lost {
-                Some(_) => Fate::Lost,
-                None => Fate::UnderWay,
+                Some(_) => DeliveryStatus::Lost,
+                None => DeliveryStatus::UnderWay,
             };
         };
         if message.arrived.len() > 1 {
-            return Fate::Repeated;
+            return DeliveryStatus::Repeated;
         }
-        let took_ns = self.events[arrived].at_ns - self.events[message.sent].at_ns;
-        match took_ns > self.late_ns {
-            true => Fate::Late,
-            false => Fate::Delivered,
+        let latency_ns = self.events[arrived].at_ns - self.events[message.sent].at_ns;
+        match latency_ns > self.late_ns {
+            true => DeliveryStatus::Late,
+            false => DeliveryStatus::Delivered,
         }
     }
 
     /// The operation whose request has this id.
     pub fn by_ticket(&self, ticket: u64) -> Option<usize> {
-        self.tickets.get(&ticket).copied()
+        self.ticket_operations.get(&ticket).copied()
     }
 
     /// The operation that an event belongs to.
-    pub fn operation_at(&self, moment: Moment) -> Option<usize> {
-        match self.events.get(moment)?.what {
-            What::Begins(it) | What::Asked(it) | What::Answers(it) | What::Ends(it) => Some(it),
+    pub fn operation_at(&self, event_index: EventIndex) -> Option<usize> {
+        match self.events.get(event_index)?.what {
+            EventKind::Begins(it)
+            | EventKind::Asked(it)
+            | EventKind::Answers(it)
+            | EventKind::Ends(it) => Some(it),
             _ => None,
         }
     }
 
     /// The last event that has happened at a time.
-    pub fn at_time(&self, at_ns: u64) -> Moment {
+    pub fn at_time(&self, at_ns: u64) -> EventIndex {
         let after = self.events.partition_point(|event| event.at_ns <= at_ns);
         after.saturating_sub(1)
     }
 
     /// The first event with a number of the readable trace, or the one after it.
-    pub fn at_number(&self, number: u64) -> Moment {
+    pub fn at_number(&self, number: u64) -> EventIndex {
         let before = self.events.partition_point(|event| event.number < number);
         before.min(self.events.len().saturating_sub(1))
     }
 
     /// The run fails at this moment: the property, and what was seen.
-    pub(crate) fn fail(&mut self, property: &str, seen: &str) {
+    pub(crate) fn fail(&mut self, property: &str, evidence: &str) {
         if let Some(last) = self.events.last().cloned() {
-            let what = What::Breaks(property.to_owned(), seen.to_owned());
-            self.events.push(Event { what, ..last });
+            let kind = EventKind::Breaks(property.to_owned(), evidence.to_owned());
+            self.events.push(Event { what: kind, ..last });
         }
     }
 
     /// One more member is known, which need not have been one in the beginning.
-    pub(crate) fn meet(&mut self, member: MemberId, name: impl FnOnce() -> String) {
+    pub(crate) fn add_member(&mut self, member: MemberId, name: impl FnOnce() -> String) {
         if !self.members.iter().any(|(id, _)| *id == member) {
             self.members.push((member, name()));
         }
@@ -447,67 +451,73 @@ impl Record {
     }
 
     /// Something happened.
-    pub(crate) fn push(&mut self, event: Event) -> Moment {
+    pub(crate) fn push(&mut self, event: Event) -> EventIndex {
         self.events.push(event);
         self.events.len() - 1
     }
 
     /// A message leaves, as the event that comes next; `number` is its number on its link.
-    pub(crate) fn send(&mut self, number: u64, message: Message) -> usize {
-        let place = self.messages.len();
-        self.under_way
-            .insert((message.from, message.to, number), place);
+    pub(crate) fn add_message(&mut self, number: u64, message: Message) -> usize {
+        let position = self.messages.len();
+        self.message_indexes
+            .insert((message.from, message.to, number), position);
         self.messages.push(message);
-        place
+        position
     }
 
     /// A message arrives, or is lost now.
-    pub(crate) fn arrive(
+    pub(crate) fn record_arrival(
         &mut self,
         link: (MemberId, MemberId, u64),
         event: Event,
         lost: Option<&'static str>,
     ) {
-        let Some(&place) = self.under_way.get(&link) else {
+        let Some(&position) = self.message_indexes.get(&link) else {
             return;
         };
-        let moment = self.push(Event {
-            what: What::Hears(place),
+        let event_index = self.push(Event {
+            what: EventKind::Hears(position),
             ..event
         });
         match lost {
-            None => self.messages[place].arrived.push(moment),
-            Some(reason) => self.messages[place].lost = Some(reason),
+            None => self.messages[position].arrived.push(event_index),
+            Some(reason) => self.messages[position].lost = Some(reason),
         }
     }
 
     /// An operation begins.
-    pub(crate) fn begin(&mut self, number: u64, event: Event, operation: Operation) -> usize {
-        let place = self.operations.len();
-        self.open.insert((operation.by, number), place);
+    pub(crate) fn begin_operation(
+        &mut self,
+        number: u64,
+        event: Event,
+        operation: Operation,
+    ) -> usize {
+        let position = self.operations.len();
+        self.operation_indexes
+            .insert((operation.by, number), position);
         let began = self.push(Event {
-            what: What::Begins(place),
+            what: EventKind::Begins(position),
             ..event
         });
         self.operations.push(Operation { began, ..operation });
-        place
+        position
     }
 
     /// The operation with this number in the simulator.
-    pub(crate) fn operation(&self, by: Place, number: u64) -> Option<usize> {
-        self.open.get(&(by, number)).copied()
+    pub(crate) fn operation(&self, client: EventLocation, number: u64) -> Option<usize> {
+        self.operation_indexes.get(&(client, number)).copied()
     }
 
     /// An operation stands in the log under this id.
-    pub(crate) fn name_operation(&mut self, by: Place, number: u64, ticket: u64) {
-        if let Some(place) = self.operation(by, number) {
-            self.operations[place].ticket = Some(ticket);
-            self.tickets.insert(ticket, place);
+    pub(crate) fn set_ticket(&mut self, client: EventLocation, number: u64, ticket: u64) {
+        if let Some(position) = self.operation(client, number) {
+            self.operations[position].ticket = Some(ticket);
+            self.ticket_operations.insert(ticket, position);
         }
     }
 
     /// The last event so far.
-    pub(crate) fn now(&self) -> Moment {
+    pub(crate) fn now(&self) -> EventIndex {
         self.events.len().saturating_sub(1)
     }
 }

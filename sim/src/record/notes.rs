@@ -9,13 +9,13 @@ use crate::labels::{fault_label, is_fault};
 
 /// Returns a description and optional details. An unknown kind is returned unchanged.
 pub(crate) fn note(kind: &'static str, detail: u64) -> (&'static str, String) {
-    let plain = |what| (what, String::new());
+    let plain = |text| (text, String::new());
     // Tiers that do not know the detail pass 0.
-    let with = |what, unit: &str| match detail {
-        0 => plain(what),
-        _ => (what, format!("{unit} {detail}").trim_start().to_owned()),
+    let with = |text, unit: &str| match detail {
+        0 => plain(text),
+        _ => (text, format!("{unit} {detail}").trim_start().to_owned()),
     };
-    let member = |what| (what, name(MemberId(detail)));
+    let member = |text| (text, name(MemberId(detail)));
     match kind {
         "is founded" => plain("starts with an empty disk"),
         "restarts" => with("restarts", "last log index"),

@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 
 use quorate_core::types::MemberId;
 
-use super::{Moment, Operation, Place, Record, What};
+use super::{EventIndex, EventKind, EventLocation, Operation, Record};
+pub use crate::compat::record_path::*;
 
 /// Something whose path can be followed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Thing {
+pub enum PathSubject {
     /// What a client asked for, by its place in [`Record::operations`].
     Operation(usize),
     /// An entry of the log: index and term.
@@ -32,81 +33,81 @@ impl Record {
     }
 
     /// Everything that happened to it, in order.
-    pub fn path(&self, thing: &Thing) -> Vec<Moment> {
+    pub fn path(&self, subject: &PathSubject) -> Vec<EventIndex> {
         let mut steps = BTreeSet::new();
-        match thing {
-            Thing::Operation(place) => {
-                let operation = &self.operations[*place];
-                steps.extend(self.of_operation(operation));
+        match subject {
+            PathSubject::Operation(position) => {
+                let operation = &self.operations[*position];
+                steps.extend(self.operation_events(operation));
                 if let Some((index, term)) = self.entry_of(operation) {
-                    steps.extend(self.of_entry(index, term));
+                    steps.extend(self.entry_events(index, term));
                 }
             }
-            Thing::Entry(index, term) => {
-                steps.extend(self.of_entry(*index, *term));
+            PathSubject::Entry(index, term) => {
+                steps.extend(self.entry_events(*index, *term));
                 let id = self.entries.get(&(*index, *term)).map_or(0, |it| it.id);
-                if let Some(place) = self.by_ticket(id) {
-                    steps.extend(self.of_operation(&self.operations[place]));
+                if let Some(position) = self.by_ticket(id) {
+                    steps.extend(self.operation_events(&self.operations[position]));
                 }
             }
-            Thing::Key(key) => steps.extend(self.of_key(key)),
+            PathSubject::Key(key) => steps.extend(self.key_events(key)),
         }
         steps.into_iter().collect()
     }
 
-    fn of_operation(&self, operation: &Operation) -> impl Iterator<Item = Moment> {
+    fn operation_events(&self, operation: &Operation) -> impl Iterator<Item = EventIndex> {
         let Operation {
             began,
-            asked,
-            answered,
+            asked: arrived,
+            answered: responded,
             ended,
             ..
         } = operation;
-        [Some(*began), *asked, *answered, *ended]
+        [Some(*began), *arrived, *responded, *ended]
             .into_iter()
             .flatten()
     }
 
     /// The messages that carry it, each write of it with its sync, and where it is first committed and applied on each
     /// member that has it.
-    fn of_entry(&self, index: u64, term: u64) -> BTreeSet<Moment> {
+    fn entry_events(&self, index: u64, term: u64) -> BTreeSet<EventIndex> {
         let mut steps = BTreeSet::new();
         for (id, _) in &self.members {
-            let mut has = false;
+            let mut has_entry = false;
             let mut unsynced = None;
             let mut before = super::Position::default();
-            for (moment, event) in self.events.iter().enumerate() {
-                if event.place != Place::Member(*id) {
+            for (event_index, event) in self.events.iter().enumerate() {
+                if event.place != EventLocation::Member(*id) {
                     continue;
                 }
                 match &event.what {
-                    What::Wants(write) => match write.entries.term(index) {
-                        Some(of) if of == term => {
-                            has = true;
+                    EventKind::Wants(write) => match write.entries.term(index) {
+                        Some(written_term) if written_term == term => {
+                            has_entry = true;
                             unsynced = Some(write.number);
-                            steps.insert(moment);
+                            steps.insert(event_index);
                         }
-                        Some(_) if has => {
+                        Some(_) if has_entry => {
                             // Another entry takes its place.
-                            has = false;
-                            steps.insert(moment);
+                            has_entry = false;
+                            steps.insert(event_index);
                         }
                         _ => {}
                     },
-                    What::Written(number) if unsynced.is_some_and(|it| it <= *number) => {
+                    EventKind::Written(number) if unsynced.is_some_and(|it| it <= *number) => {
                         unsynced = None;
-                        steps.insert(moment);
+                        steps.insert(event_index);
                     }
-                    What::Sends(place) | What::Hears(place)
-                        if self.messages[*place].entries.hold(index, term) =>
+                    EventKind::Sends(message_index) | EventKind::Hears(message_index)
+                        if self.messages[*message_index].entries.contains(index, term) =>
                     {
-                        steps.insert(moment);
+                        steps.insert(event_index);
                     }
-                    What::Moves(position) => {
+                    EventKind::Moves(position) => {
                         let commits = before.committed < index && index <= position.committed;
                         let applies = before.applied < index && index <= position.applied;
-                        if has && (commits || applies) {
-                            steps.insert(moment);
+                        if has_entry && (commits || applies) {
+                            steps.insert(event_index);
                         }
                         before = *position;
                     }
@@ -118,23 +119,28 @@ impl Record {
     }
 
     /// What clients asked of it, what they and watchers heard, and when it changed on which member.
-    fn of_key(&self, key: &[u8]) -> BTreeSet<Moment> {
+    fn key_events(&self, key: &[u8]) -> BTreeSet<EventIndex> {
         let mut steps = BTreeSet::new();
-        for (moment, event) in self.events.iter().enumerate() {
-            let speaks = match &event.what {
-                What::Begins(place) | What::Answers(place) | What::Ends(place) => {
-                    let keys = &self.operations[*place].keys;
-                    keys.iter().any(|span| span.holds(key))
+        for (event_index, event) in self.events.iter().enumerate() {
+            let mentions_key = match &event.what {
+                EventKind::Begins(position)
+                | EventKind::Answers(position)
+                | EventKind::Ends(position) => {
+                    let keys = &self.operations[*position].keys;
+                    keys.iter().any(|span| span.contains(key))
                 }
-                What::Told(told) => told.keys.iter().any(|span| span.holds(key)),
+                EventKind::Told(delivery) => delivery.keys.iter().any(|span| span.contains(key)),
                 _ => false,
             };
-            if speaks {
-                steps.insert(moment);
+            if mentions_key {
+                steps.insert(event_index);
             }
         }
         for (id, _) in &self.members {
-            steps.extend(self.changes_of_key(*id, key).map(|(moment, _)| moment));
+            steps.extend(
+                self.changes_of_key(*id, key)
+                    .map(|(event_index, _)| event_index),
+            );
         }
         steps
     }
@@ -144,7 +150,8 @@ impl Record {
         &self,
         member: MemberId,
         key: &[u8],
-    ) -> impl DoubleEndedIterator<Item = (Moment, Option<&quorate_proto::mvccpb::KeyValue>)> {
+    ) -> impl DoubleEndedIterator<Item = (EventIndex, Option<&quorate_proto::mvccpb::KeyValue>)>
+    {
         let history = self.histories.keys.get(&(member, key.to_vec()));
         history.into_iter().flat_map(|history| history.changes())
     }

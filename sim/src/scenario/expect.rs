@@ -24,7 +24,7 @@ pub struct Expectations {
 
 /// What the seeds of a scenario came to.
 #[derive(Clone, Copy, Debug)]
-pub struct Gathered<'a> {
+pub struct ObservedCoverage<'a> {
     /// Facts compared.
     pub facts: &'a Facts,
     /// What happened, by kind.
@@ -49,7 +49,7 @@ impl Expectations {
             let expected = "an array of properties such as [\"raft.*\", \"linearizable.read\"]";
             for item in value.array(expected)? {
                 let pattern = item.text("a property ID or pattern such as \"watch.*\"")?;
-                if checkers(pattern).next().is_none() {
+                if matching_properties(pattern).next().is_none() {
                     let known: Vec<_> = PROPERTIES.iter().map(|(name, _)| *name).collect();
                     return Err(item.error(format!(
                         "\"{pattern}\" matches no property: expected a prefix followed by `*`, or one of {}",
@@ -73,10 +73,13 @@ impl Expectations {
     }
 
     /// What was expected and is not so.
-    pub fn unmet(&self, gathered: &Gathered<'_>) -> Vec<String> {
-        let facts: BTreeMap<_, _> = gathered.facts.iter().collect();
-        let count = |kind: &str| gathered.counts.get(kind).copied().unwrap_or_default();
-        let unchecked = self.pass.iter().flat_map(|pattern| checkers(pattern));
+    pub fn unmet(&self, observed: &ObservedCoverage<'_>) -> Vec<String> {
+        let facts: BTreeMap<_, _> = observed.facts.iter().collect();
+        let count = |kind: &str| observed.counts.get(kind).copied().unwrap_or_default();
+        let unchecked = self
+            .pass
+            .iter()
+            .flat_map(|pattern| matching_properties(pattern));
         let unchecked = unchecked
             .filter(|name| facts.get(name).copied().unwrap_or_default() == 0)
             .map(|name| format!("property {name} was never checked"));
@@ -96,10 +99,10 @@ impl Expectations {
 }
 
 /// The checkers that a pattern names.
-fn checkers(pattern: &str) -> impl Iterator<Item = &'static str> {
+fn matching_properties(pattern: &str) -> impl Iterator<Item = &'static str> {
     let names = PROPERTIES.iter().map(|(name, _)| *name);
     names.filter(move |name| match pattern.strip_suffix('*') {
-        Some(beginning) => name.starts_with(beginning),
+        Some(prefix) => name.starts_with(prefix),
         None => *name == pattern,
     })
 }

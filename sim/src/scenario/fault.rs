@@ -1,11 +1,11 @@
 //! The faults of a scenario as they are written: `[[fault]]`.
 
-use super::draw::Choice;
+use super::sampler::Choice;
 use super::source::ScenarioError;
 use super::table::{Table, Value};
 use super::when::{self, Names};
-use crate::plan::kinds::{Length, More, ROWS, Row};
-use crate::plan::{Alteration, Predicate, RotPlace, Target, Way};
+use crate::plan::kinds::{ExtraKeys, FaultDuration, KIND_SPECS, KindSpec};
+use crate::plan::{Alteration, Direction, Predicate, RotTarget, Target};
 use crate::units::{Number, Unit};
 
 const MILLISECOND: i64 = 1_000_000;
@@ -16,22 +16,22 @@ const SECOND: i64 = 1000 * MILLISECOND;
 #[derive(Clone, Debug)]
 pub(super) struct FaultSpec {
     pub(super) id: String,
-    pub(super) row: &'static Row,
+    pub(super) kind_spec: &'static KindSpec,
     pub(super) numbers: Vec<(&'static str, Number)>,
-    pub(super) shape: Choice<Cut>,
-    pub(super) way: Choice<Way>,
-    pub(super) place: Choice<RotPlace>,
+    pub(super) shape: Choice<ShapeSpec>,
+    pub(super) direction: Choice<Direction>,
+    pub(super) rot_target: Choice<RotTarget>,
     pub(super) alteration: Choice<Alteration>,
     pub(super) node: Choice<Target>,
-    pub(super) from: Moment,
+    pub(super) from: Start,
     pub(super) until: Until,
     pub(super) p_ppm: i64,
-    pub(super) times: Number,
+    pub(super) repeat: Number,
     pub(super) every: Number,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Cut {
+pub(super) enum ShapeSpec {
     Isolate,
     Split,
     Halves,
@@ -40,7 +40,7 @@ pub(super) enum Cut {
 }
 
 #[derive(Clone, Debug)]
-pub(super) enum Moment {
+pub(super) enum Start {
     At(Number),
     When(Predicate, Option<Number>),
 }
@@ -57,7 +57,7 @@ pub(super) enum Until {
 }
 
 /// What the faults of a scenario are read against.
-pub(super) struct Surroundings<'a> {
+pub(super) struct FaultContext<'a> {
     pub(super) names: Names<'a>,
     /// The longest safety phase.
     pub(super) safety_ns: i64,
@@ -66,41 +66,47 @@ pub(super) struct Surroundings<'a> {
 impl FaultSpec {
     pub(super) fn read(
         mut table: Table<'_>,
-        around: &Surroundings<'_>,
+        context: &FaultContext<'_>,
     ) -> Result<Self, ScenarioError> {
         let kind = table.require("do", "the kind of fault")?;
-        let rows: Vec<_> = ROWS.iter().map(|row| (row.name, row)).collect();
-        let row = kind.one_of(&rows)?;
+        let kind_specs: Vec<_> = KIND_SPECS
+            .iter()
+            .map(|kind_spec| (kind_spec.name, kind_spec))
+            .collect();
+        let kind_spec = kind.one_of(&kind_specs)?;
         let id = match table.take("id") {
-            Some(value) => read_id(value, &around.names)?,
-            None => format!("{}-{}", row.name, around.names.faults.len() + 1),
+            Some(value) => read_id(value, &context.names)?,
+            None => format!("{}-{}", kind_spec.name, context.names.faults.len() + 1),
         };
         let mut numbers = Vec::new();
-        for setting in row.numbers {
-            let number = table.number(setting.key, setting.unit)?;
-            numbers.push((setting.key, number.unwrap_or_else(|| setting.usual.clone())));
+        for parameter in kind_spec.parameters {
+            let number = table.number(parameter.key, parameter.unit)?;
+            numbers.push((
+                parameter.key,
+                number.unwrap_or_else(|| parameter.default.clone()),
+            ));
         }
-        let (shape, way) = read_links(&mut table, row, &around.names)?;
-        let place = match row.more {
-            More::Place => table.named("place", |value| value.one_of(PLACES))?,
+        let (shape, direction) = read_partition_keys(&mut table, kind_spec, &context.names)?;
+        let rot_target = match kind_spec.extra_keys {
+            ExtraKeys::RotTarget => table.named("place", |value| value.one_of(ROT_TARGETS))?,
             _ => None,
         };
-        let alteration = match row.more {
-            More::Alteration => table.named("change", |value| value.one_of(ALTERATIONS))?,
+        let alteration = match kind_spec.extra_keys {
+            ExtraKeys::Alteration => table.named("change", |value| value.one_of(ALTERATIONS))?,
             _ => None,
         };
-        let node = read_node(&mut table, row, &around.names)?;
-        let from = read_from(&mut table, around)?;
+        let node = read_node(&mut table, kind_spec, &context.names)?;
+        let from = read_from(&mut table, context)?;
         // Its end may depend on the members that it hit.
-        let mut faults = around.names.faults.to_vec();
+        let mut faults = context.names.faults.to_vec();
         faults.push(id.clone());
         let names = Names {
             faults: &faults,
-            ..around.names
+            ..context.names
         };
-        let until = read_until(&mut table, row, &names, &from)?;
+        let until = read_until(&mut table, kind_spec, &names, &from)?;
         let p_ppm = match table.take("p") {
-            Some(value) => match value.number(Unit::Share)? {
+            Some(value) => match value.number(Unit::Fraction)? {
                 Number::Fixed(ppm) => ppm,
                 _ => {
                     return Err(value.error(
@@ -110,9 +116,9 @@ impl FaultSpec {
             },
             None => 1_000_000,
         };
-        let times = table.number("repeat", Unit::Count(1, 1000))?;
+        let repeat = table.number("repeat", Unit::Count(1, 1000))?;
         let every = table.number("every", Unit::Duration(MILLISECOND))?;
-        if every.is_some() && (times.is_none() || matches!(from, Moment::When(..))) {
+        if every.is_some() && (repeat.is_none() || matches!(from, Start::When(..))) {
             return Err(table.error(
                 "`every` requires `repeat`, and a `from` that is a time rather than a condition",
             ));
@@ -120,31 +126,31 @@ impl FaultSpec {
         table.finish()?;
         Ok(Self {
             id,
-            row,
+            kind_spec,
             numbers,
-            shape: shape.unwrap_or(Choice(vec![Cut::Isolate])),
-            way: way.unwrap_or(Choice(vec![Way::Both])),
+            shape: shape.unwrap_or(Choice(vec![ShapeSpec::Isolate])),
+            direction: direction.unwrap_or(Choice(vec![Direction::Both])),
             alteration: alteration.unwrap_or(Choice(Alteration::ALL.to_vec())),
-            place: place.unwrap_or(Choice(vec![RotPlace::Log])),
+            rot_target: rot_target.unwrap_or(Choice(vec![RotTarget::Log])),
             node,
             from,
             until,
             p_ppm,
-            times: times.unwrap_or(Number::Fixed(1)),
+            repeat: repeat.unwrap_or(Number::Fixed(1)),
             every: every.unwrap_or(Number::Fixed(SECOND)),
         })
     }
 
     /// The kind of fault, as it is counted when it is injected.
     pub(super) fn kind_name(&self) -> &'static str {
-        self.row.name
+        self.kind_spec.name
     }
 }
 
-pub(super) const PLACES: &[(&str, RotPlace)] = &[
-    ("log", RotPlace::Log),
-    ("image", RotPlace::Image),
-    ("anywhere", RotPlace::Anywhere),
+pub(super) const ROT_TARGETS: &[(&str, RotTarget)] = &[
+    ("log", RotTarget::Log),
+    ("image", RotTarget::Image),
+    ("anywhere", RotTarget::Anywhere),
 ];
 pub(super) const ALTERATIONS: &[(&str, Alteration)] = &[
     ("value", Alteration::Value),
@@ -152,21 +158,25 @@ pub(super) const ALTERATIONS: &[(&str, Alteration)] = &[
     ("missing", Alteration::Missing),
     ("extra", Alteration::Extra),
 ];
-pub(super) const CUTS: &[(&str, Cut)] = &[
-    ("isolate", Cut::Isolate),
-    ("split", Cut::Split),
-    ("halves", Cut::Halves),
-    ("bridge", Cut::Bridge),
-    ("shatter", Cut::Shatter),
+pub(super) const SHAPES: &[(&str, ShapeSpec)] = &[
+    ("isolate", ShapeSpec::Isolate),
+    ("split", ShapeSpec::Split),
+    ("halves", ShapeSpec::Halves),
+    ("bridge", ShapeSpec::Bridge),
+    ("shatter", ShapeSpec::Shatter),
 ];
-pub(super) const WAYS: &[(&str, Way)] = &[("both", Way::Both), ("out", Way::Out), ("in", Way::In)];
+pub(super) const DIRECTIONS: &[(&str, Direction)] = &[
+    ("both", Direction::Both),
+    ("out", Direction::Out),
+    ("in", Direction::In),
+];
 
 fn read_id(value: Value<'_>, names: &Names<'_>) -> Result<String, ScenarioError> {
     let expected =
         "an ID such as \"cut\": a lowercase letter, then lowercase letters, digits or hyphens";
     let id = value.text(expected)?;
     let is_plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
-    let is_word = id.starts_with(|letter: char| letter.is_ascii_lowercase());
+    let is_word = id.starts_with(|character: char| character.is_ascii_lowercase());
     if !is_word || !id.bytes().all(is_plain) {
         return Err(value.unexpected(expected));
     }
@@ -185,45 +195,49 @@ fn read_id(value: Value<'_>, names: &Names<'_>) -> Result<String, ScenarioError>
     Ok(id.to_owned())
 }
 
-type Links = (Option<Choice<Cut>>, Option<Choice<Way>>);
+type PartitionKeys = (Option<Choice<ShapeSpec>>, Option<Choice<Direction>>);
 
-fn read_links(table: &mut Table<'_>, row: &Row, names: &Names<'_>) -> Result<Links, ScenarioError> {
-    if row.more != More::Links {
+fn read_partition_keys(
+    table: &mut Table<'_>,
+    kind_spec: &KindSpec,
+    names: &Names<'_>,
+) -> Result<PartitionKeys, ScenarioError> {
+    if kind_spec.extra_keys != ExtraKeys::Partition {
         return Ok((None, None));
     }
     let members = names.members;
     let shape = table.named("shape", |value| {
-        let cut = value.one_of(CUTS)?;
-        if cut == Cut::Bridge && members < 3 {
+        let shape_spec = value.one_of(SHAPES)?;
+        if shape_spec == ShapeSpec::Bridge && members < 3 {
             return Err(value.error(
                 "the shape \"bridge\" requires at least 3 members in every run: \
                  raise `members` in [cluster]",
             ));
         }
-        Ok(cut)
+        Ok(shape_spec)
     })?;
     if let Some(value) = table.take("size") {
-        let is_split = |choice: &Choice<Cut>| choice.0.contains(&Cut::Split);
+        let is_split = |choice: &Choice<ShapeSpec>| choice.0.contains(&ShapeSpec::Split);
         if !shape.as_ref().is_some_and(is_split) {
             return Err(value.error("`size` requires `shape = \"split\"`"));
         }
         let size = value.number(Unit::Count(1, 4))?;
-        if size.most() as u64 >= members {
+        if size.max() as u64 >= members {
             return Err(value.error(format!(
                 "`size` is too large: {} must be less than the smallest cluster size, which is {members}",
-                size.most()
+                size.max()
             )));
         }
     }
-    Ok((shape, table.named("way", |value| value.one_of(WAYS))?))
+    Ok((shape, table.named("way", |value| value.one_of(DIRECTIONS))?))
 }
 
 fn read_node(
     table: &mut Table<'_>,
-    row: &Row,
+    kind_spec: &KindSpec,
     names: &Names<'_>,
 ) -> Result<Choice<Target>, ScenarioError> {
-    if row.hits_all {
+    if kind_spec.targets_all {
         return Ok(Choice(vec![Target::Any]));
     }
     let read = |value: Value<'_>| {
@@ -270,38 +284,38 @@ fn is_when(value: Value<'_>) -> bool {
     table.is_ok_and(|mut table| table.take("one_of").is_none())
 }
 
-fn read_from(table: &mut Table<'_>, around: &Surroundings<'_>) -> Result<Moment, ScenarioError> {
+fn read_from(table: &mut Table<'_>, context: &FaultContext<'_>) -> Result<Start, ScenarioError> {
     let expected = "a time such as \"5s\", or { when = \"leader.last > 20\" }";
     let value = table.require("from", expected)?;
     if is_when(value) {
-        let (predicate, at_most) = read_when(value, &around.names)?;
-        return Ok(Moment::When(predicate, at_most));
+        let (predicate, at_most) = read_when(value, &context.names)?;
+        return Ok(Start::When(predicate, at_most));
     }
     let number = value.number(Unit::Duration(0))?;
-    if number.least() >= around.safety_ns {
+    if number.min() >= context.safety_ns {
         return Err(value.error(format!(
             "this fault would never start, because faults stop by {} s: use an earlier `from`, or raise \
              `safety` in [time]",
-            around.safety_ns as f64 / 1e9
+            context.safety_ns as f64 / 1e9
         )));
     }
-    Ok(Moment::At(number))
+    Ok(Start::At(number))
 }
 
 fn read_until(
     table: &mut Table<'_>,
-    row: &Row,
+    kind_spec: &KindSpec,
     names: &Names<'_>,
-    from: &Moment,
+    from: &Start,
 ) -> Result<Until, ScenarioError> {
-    if !row.length.is_said() {
+    if !kind_spec.duration.is_configurable() {
         return Ok(Until::End); // Its keys are unknown then.
     }
     let mut found = Vec::new();
     if let Some(value) = table.take("for") {
         found.push(Until::For(value.number(Unit::Duration(1))?));
     }
-    if row.length == Length::Absence
+    if kind_spec.duration == FaultDuration::Downtime
         && let Some(value) = table.take("restart_after")
     {
         found.push(Until::For(value.number(Unit::Duration(1))?));
@@ -312,12 +326,12 @@ fn read_until(
             found.push(Until::When(predicate, at_most));
         } else {
             let until = value.number(Unit::Duration(1))?;
-            let Moment::At(from) = from else {
+            let Start::At(from) = from else {
                 return Err(value.error(
                     "`until` cannot be a time when `from` is a condition: use `for` with a duration",
                 ));
             };
-            if until.least() <= from.most() {
+            if until.min() <= from.max() {
                 return Err(value
                     .error("`until` must be later than `from`, for every value in their ranges"));
             }
@@ -329,7 +343,7 @@ fn read_until(
             "the fault has more than one end: use only one of `for`, `until` and `restart_after`",
         ));
     }
-    Ok(found.pop().unwrap_or(match row.name {
+    Ok(found.pop().unwrap_or(match kind_spec.name {
         "crash" | "power-loss" => Until::For(Number::Between(50 * MILLISECOND, 2 * SECOND)),
         "rolling-restart" => Until::For(Number::Fixed(3 * SECOND)),
         _ => Until::End,

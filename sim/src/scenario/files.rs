@@ -15,10 +15,10 @@ pub fn find(path: &str) -> Result<Vec<Scenario>, ScenarioError> {
     let as_path = Path::new(path);
     if as_path.is_dir() {
         let files = files_in(as_path).map_err(|error| {
-            ScenarioError::of_file(path, format!("cannot read the directory: {error}"))
+            ScenarioError::for_file(path, format!("cannot read the directory: {error}"))
         })?;
         if files.is_empty() {
-            return Err(ScenarioError::of_file(
+            return Err(ScenarioError::for_file(
                 path,
                 "the directory contains no scenario files (*.toml)",
             ));
@@ -36,13 +36,13 @@ pub fn find(path: &str) -> Result<Vec<Scenario>, ScenarioError> {
 pub fn read(path: &Path) -> Result<Scenario, ScenarioError> {
     let file = path.display().to_string();
     let text = fs::read_to_string(path).map_err(|error| {
-        ScenarioError::of_file(&file, format!("cannot read the scenario: {error}"))
+        ScenarioError::for_file(&file, format!("cannot read the scenario: {error}"))
     })?;
     let scenario = Scenario::parse(&file, &text)?;
     let stem = path.file_stem().unwrap_or_default().to_string_lossy();
     if stem != scenario.name {
         let name = &scenario.name;
-        return Err(ScenarioError::of_file(
+        return Err(ScenarioError::for_file(
             &file,
             format!(
                 "the name \"{name}\" does not match the file name: set `name = \"{stem}\"` or rename the file"

@@ -1,6 +1,6 @@
 //! The load of a scenario: `[[load]]`.
 
-use super::draw::{Choice, Draws};
+use super::sampler::{Choice, Sampler};
 use super::source::ScenarioError;
 use super::table::{Table, Value};
 use crate::load::{Group, KEYS_MAX, SessionWork, Target, WatchStart, WatchWork, Work};
@@ -18,7 +18,7 @@ pub(super) struct LoadSpec {
     pace: Pace,
     target: Choice<Target>,
     /// What its kind of work adds, by key.
-    more: Vec<(&'static str, Number)>,
+    extra: Vec<(&'static str, Number)>,
     start: Option<WatchStart>,
 }
 
@@ -39,20 +39,23 @@ pub(super) const TARGETS: &[(&str, Target)] = &[
 const TTL: Unit = Unit::Seconds(1, 3600);
 
 /// What each kind of work adds to the keys of `[[load]]`.
-pub(super) fn more_of(work: &Work) -> &'static [(&'static str, Unit)] {
+pub(super) fn extra_keys(work: &Work) -> &'static [(&'static str, Unit)] {
     match work {
         Work::Mixed { .. } => &[
-            ("compactions", Unit::Share),
-            ("leases", Unit::Share),
+            ("compactions", Unit::Fraction),
+            ("leases", Unit::Fraction),
             ("ttl", TTL),
         ],
-        Work::Lease(_) => &[("ttl", TTL), ("silent", Unit::Share)],
+        Work::Lease(_) => &[("ttl", TTL), ("silent", Unit::Fraction)],
         Work::Lock(_) | Work::Election(_) => &[
             ("ttl", TTL),
             ("hold", Unit::Duration(1)),
-            ("silent", Unit::Share),
+            ("silent", Unit::Fraction),
         ],
-        Work::Watch(_) => &[("watches", Unit::Count(1, 16)), ("restless", Unit::Share)],
+        Work::Watch(_) => &[
+            ("watches", Unit::Count(1, 16)),
+            ("restless", Unit::Fraction),
+        ],
         Work::Compaction { .. } => &[("behind", Unit::Count(0, 1_000_000))],
         _ => &[],
     }
@@ -64,19 +67,19 @@ impl LoadSpec {
         let kind = table.require("kind", "the kind of workload")?;
         let work = kind.one_of(&all)?;
         let is_watch = matches!(work, Work::Watch(_));
-        let count = |table: &mut Table<'_>, key, most, usual| {
-            let number = table.number(key, Unit::Count(1, most))?;
-            Ok::<_, ScenarioError>(number.unwrap_or(Number::Fixed(usual)))
+        let count = |table: &mut Table<'_>, key, max, default| {
+            let number = table.number(key, Unit::Count(1, max))?;
+            Ok::<_, ScenarioError>(number.unwrap_or(Number::Fixed(default)))
         };
         let clients = count(&mut table, "clients", 100, 1)?;
         let keys = count(&mut table, "keys", KEYS_MAX as i64, 6)?;
         let value_bytes = table.number("value_bytes", Unit::Bytes(1, 1_000_000))?;
         let target = table.named("target", |value| value.one_of(TARGETS))?;
         let pace = read_pace(&mut table, is_watch)?;
-        let mut more = Vec::new();
-        for &(key, unit) in more_of(&work) {
+        let mut extra = Vec::new();
+        for &(key, unit) in extra_keys(&work) {
             if let Some(number) = table.number(key, unit)? {
-                more.push((key, number));
+                extra.push((key, number));
             }
         }
         let mut start = None;
@@ -91,33 +94,33 @@ impl LoadSpec {
             value_bytes: value_bytes.unwrap_or(Number::Fixed(64)),
             pace,
             target: target.unwrap_or(Choice(vec![Target::Any])),
-            more,
+            extra,
             start,
         })
     }
 
     /// The group of a seed.
-    pub(super) fn group(&self, draws: Draws, name: &str) -> Group {
-        let draw = |key: &str, number: &Number| draws.number(&format!("{name}.{key}"), number);
+    pub(super) fn group(&self, sampler: Sampler, name: &str) -> Group {
+        let sample = |key: &str, number: &Number| sampler.number(&format!("{name}.{key}"), number);
         let mut work = self.work.clone();
-        for (key, number) in &self.more {
-            set(&mut work, key, draw(key, number) as u64);
+        for (key, number) in &self.extra {
+            set(&mut work, key, sample(key, number) as u64);
         }
         if let Work::Watch(watch) = &mut work {
             watch.start = self.start;
         }
         let group = Group {
             work,
-            clients: draw("clients", &self.clients) as u64,
-            keys: draw("keys", &self.keys) as u64,
-            value_bytes_max: draw("value_bytes", &self.value_bytes) as u64,
+            clients: sample("clients", &self.clients) as u64,
+            keys: sample("keys", &self.keys) as u64,
+            value_bytes_max: sample("value_bytes", &self.value_bytes) as u64,
             think_ns: 0,
-            target: draws.choice(&format!("{name}.target"), &self.target),
+            target: sampler.choice(&format!("{name}.target"), &self.target),
         };
         match &self.pace {
-            Pace::Rate(rate) => group.with_rate(draw("rate", rate) as u64),
+            Pace::Rate(rate) => group.with_rate(sample("rate", rate) as u64),
             Pace::Pause(pause) => Group {
-                think_ns: draw("pause", pause) as u64,
+                think_ns: sample("pause", pause) as u64,
                 ..group
             },
         }

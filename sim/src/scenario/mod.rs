@@ -8,15 +8,16 @@
 //!   text ─► TOML with places ─► table.rs: strict tables ─► settings, load, faults, expectations ─► + seed ─► Options
 //! ```
 
-mod draw;
 mod expect;
 mod fault;
 mod files;
 mod load;
 mod plan;
+mod sampler;
 mod settings;
 mod source;
 mod table;
+pub use crate::compat::scenario::*;
 #[cfg(test)]
 mod tests;
 mod when;
@@ -24,20 +25,20 @@ mod write;
 
 use toml::de::DeTable;
 
-use draw::Draws;
-use fault::{FaultSpec, Surroundings};
+use fault::{FaultContext, FaultSpec};
 use load::LoadSpec;
 use plan::SwarmSpec;
+use sampler::Sampler;
 use settings::{Base, Settings};
 use source::Source;
 use table::{Table, Value};
 use when::Names;
 
-use crate::decisions::{CHANCES, Chance};
+use crate::decisions::{RandomSources, SOURCES};
 use crate::options::{Case, Options};
 use crate::units::{Number, Unit};
 
-pub use expect::{Expectations, Gathered};
+pub use expect::{Expectations, ObservedCoverage};
 pub use files::{find, read};
 pub(crate) use settings::plain;
 pub use source::ScenarioError;
@@ -64,7 +65,7 @@ pub struct Scenario {
     pub seed: Option<u64>,
     /// What must hold and happen over its seeds.
     pub expectations: Expectations,
-    chance: Chance,
+    random_sources: RandomSources,
     settings: Settings,
     loads: Vec<LoadSpec>,
     faults: Vec<FaultSpec>,
@@ -73,7 +74,7 @@ pub struct Scenario {
 
 /// What a seed makes of a scenario.
 #[derive(Clone, Debug)]
-pub struct Concrete {
+pub struct ResolvedScenario {
     /// The options of the run.
     pub options: Options,
     /// Faults that this seed does without.
@@ -108,7 +109,7 @@ impl Scenario {
         let base = root.take("base").map(|value| value.one_of(&bases));
         let base = base.transpose()?.unwrap_or(Base::Steady);
         let seed = root.take("seed").map(read_seed).transpose()?;
-        let chance = root.take("chance").map(read_chance).transpose()?;
+        let sources = root.take("chance").map(read_random_sources).transpose()?;
         let settings = Settings::read(base, &mut root)?;
         let loads = root.tables("load")?;
         let loads = loads.into_iter().map(LoadSpec::read);
@@ -137,7 +138,7 @@ impl Scenario {
             skipped_in_simulation: simulation,
             skipped_in_shell: shell,
             seed,
-            chance: chance.unwrap_or(Chance::ALL),
+            random_sources: sources.unwrap_or(RandomSources::ALL),
             expectations,
             settings,
             loads,
@@ -150,8 +151,8 @@ impl Scenario {
     pub fn case(&self, seed: u64) -> Case {
         Case {
             seed,
-            chance: self.chance,
-            policies: self.settings.policies(Draws::new(seed)),
+            chance: self.random_sources,
+            policies: self.settings.policies(Sampler::new(seed)),
             options: self.options(seed),
         }
     }
@@ -162,19 +163,19 @@ impl Scenario {
     }
 
     /// What a seed makes of it.
-    pub fn concrete(&self, seed: u64) -> Concrete {
-        let draws = Draws::new(seed);
-        let mut options = self.settings.options(seed, draws);
+    pub fn concrete(&self, seed: u64) -> ResolvedScenario {
+        let sampler = Sampler::new(seed);
+        let mut options = self.settings.options(seed, sampler);
         let groups = (1..).zip(&self.loads);
-        let groups = groups.map(|(number, load)| load.group(draws, &format!("load.{number}")));
+        let groups = groups.map(|(number, load)| load.group(sampler, &format!("load.{number}")));
         options.load.groups = groups.collect();
-        let (plan, absent) = plan::plan(&self.faults, draws, options.safety_ns);
+        let (plan, absent) = plan::plan(&self.faults, sampler, options.safety_ns);
         options.plan = plan;
         if let Some(swarm) = &self.swarm {
-            let more = swarm.plan(draws, options.members, options.safety_ns);
-            options.plan.extend(more);
+            let swarm_faults = swarm.plan(sampler, options.members, options.safety_ns);
+            options.plan.extend(swarm_faults);
         }
-        Concrete { options, absent }
+        ResolvedScenario { options, absent }
     }
 }
 
@@ -186,13 +187,15 @@ fn read_seed(value: Value<'_>) -> Result<u64, ScenarioError> {
 }
 
 /// What is left to chance: nothing but what is listed.
-fn read_chance(value: Value<'_>) -> Result<Chance, ScenarioError> {
-    let names: Vec<_> = CHANCES.iter().map(|(name, _)| (*name, *name)).collect();
+fn read_random_sources(value: Value<'_>) -> Result<RandomSources, ScenarioError> {
+    let names: Vec<_> = SOURCES.iter().map(|(name, _)| (*name, *name)).collect();
     let listed = value.array("an array such as [\"clients\", \"network\"]")?;
     let listed = listed.iter().map(|item| item.one_of(&names));
     let listed = listed.collect::<Result<Vec<_>, _>>()?;
     let others = names.iter().filter(|(name, _)| !listed.contains(name));
-    Ok(others.fold(Chance::ALL, |chance, (name, _)| chance.without(name)))
+    Ok(others.fold(RandomSources::ALL, |sources, (name, _)| {
+        sources.without(name)
+    }))
 }
 
 fn read_faults(
@@ -202,14 +205,14 @@ fn read_faults(
     let mut faults: Vec<FaultSpec> = Vec::new();
     let mut ids = Vec::new();
     for table in tables {
-        let around = Surroundings {
+        let context = FaultContext {
             names: Names {
-                members: settings.members_least(),
+                members: settings.min_members(),
                 faults: &ids,
             },
-            safety_ns: settings.safety_most_ns(),
+            safety_ns: settings.max_safety_ns(),
         };
-        let fault = FaultSpec::read(table, &around)?;
+        let fault = FaultSpec::read(table, &context)?;
         ids.push(fault.id.clone());
         faults.push(fault);
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use quorate_core::boundary::APPEND_BYTES_MAX;
 use quorate_core::policy::Policies;
 
-use super::draw::{Choice, Draws};
+use super::sampler::{Choice, Sampler};
 use super::source::ScenarioError;
 use super::table::Table;
 use crate::load::Load;
@@ -70,17 +70,17 @@ const NUMBERS: &[(&str, &[(&str, Unit)])] = &[
         &[
             ("write", Unit::Duration(1_000)),
             ("sync", Unit::Duration(1_000)),
-            ("stalls", Unit::Share),
-            ("torn", Unit::Share),
+            ("stalls", Unit::Fraction),
+            ("torn", Unit::Fraction),
         ],
     ),
     (
         "network",
         &[
             ("delay", Unit::Duration(1_000)),
-            ("loss", Unit::Share),
-            ("repeat", Unit::Share),
-            ("overtake", Unit::Share),
+            ("loss", Unit::Fraction),
+            ("repeat", Unit::Fraction),
+            ("overtake", Unit::Fraction),
             ("bytes_per_second", Unit::Bytes(1_000, 1 << 30)),
             ("queue", Unit::Count(1, 1 << 20)),
         ],
@@ -92,7 +92,7 @@ const NUMBERS: &[(&str, &[(&str, Unit)])] = &[
             ("compactions", Unit::Duration(10_000_000)),
         ],
     ),
-    ("clocks", &[("deviation", Unit::Deviation)]),
+    ("clocks", &[("deviation", Unit::Drift)]),
     (
         "time",
         &[
@@ -123,8 +123,8 @@ impl Settings {
                     numbers.push((key, number));
                 }
             }
-            let of_table = FLAGS.iter().find(|(of, _)| of == title);
-            for key in of_table.map_or(&[][..], |(_, keys)| keys) {
+            let table_flags = FLAGS.iter().find(|(table_name, _)| table_name == title);
+            for key in table_flags.map_or(&[][..], |(_, keys)| keys) {
                 if let Some(flag) = table.flag(key)? {
                     flags.push((*key, flag));
                 }
@@ -146,27 +146,27 @@ impl Settings {
     }
 
     /// The least number of members of any run.
-    pub(super) fn members_least(&self) -> u64 {
+    pub(super) fn min_members(&self) -> u64 {
         match (self.number("members"), self.base) {
-            (Some(number), _) => number.least() as u64,
+            (Some(number), _) => number.min() as u64,
             (None, Base::Steady | Base::Plain) => 3,
             (None, Base::Swarm) => 1,
         }
     }
 
     /// The longest time that load and faults can take.
-    pub(super) fn safety_most_ns(&self) -> i64 {
+    pub(super) fn max_safety_ns(&self) -> i64 {
         match (self.number("safety"), self.base) {
-            (Some(number), _) => number.most(),
+            (Some(number), _) => number.max(),
             (None, Base::Steady | Base::Plain) => STEADY_SAFETY_NS as i64,
             (None, Base::Swarm) => i64::MAX,
         }
     }
 
     /// What leaders do by themselves.
-    pub(super) fn policies(&self, draws: Draws) -> Policies {
+    pub(super) fn policies(&self, sampler: Sampler) -> Policies {
         let after = |key| {
-            let number = self.number(key).map(|number| draws.number(key, number));
+            let number = self.number(key).map(|number| sampler.number(key, number));
             Duration::from_nanos(number.unwrap_or(0) as u64)
         };
         Policies {
@@ -177,24 +177,24 @@ impl Settings {
     }
 
     /// The options of a seed, without load and faults.
-    pub(super) fn options(&self, seed: u64, draws: Draws) -> Options {
-        let mut options = Options::draw_calm(seed);
+    pub(super) fn options(&self, seed: u64, sampler: Sampler) -> Options {
+        let mut options = Options::sample_without_faults(seed);
         options.load = Load::of(Vec::new());
         match self.base {
             Base::Steady => steady(&mut options),
             Base::Plain => options = plain(),
             Base::Swarm => {}
         }
-        let mut patience = None;
+        let mut timeout = None;
         for (key, number) in &self.numbers {
-            let number = draws.number(key, number) as u64;
+            let number = sampler.number(key, number) as u64;
             if *key == "request_timeout" {
-                patience = Some(Duration::from_nanos(number));
+                timeout = Some(Duration::from_nanos(number));
             }
             set_number(&mut options, key, number);
         }
         for (key, flag) in &self.flags {
-            let flag = draws.choice(key, flag);
+            let flag = sampler.choice(key, flag);
             match *key {
                 "pre_vote" => options.pre_vote = flag,
                 "prepares_segments" => options.storage.prepares_segments = flag,
@@ -205,7 +205,7 @@ impl Settings {
                 _ => options.final_power_loss = flag,
             }
         }
-        options.request_timeout = patience.unwrap_or_else(|| usual_patience(&options));
+        options.request_timeout = timeout.unwrap_or_else(|| default_request_timeout(&options));
         options
     }
 }
@@ -246,10 +246,10 @@ fn steady(options: &mut Options) {
 
 /// A steady cluster with thresholds that are never reached.
 pub(crate) fn plain() -> Options {
-    let mut options = Options::draw_calm(0);
+    let mut options = Options::sample_without_faults(0);
     options.load = Load::of(Vec::new());
     steady(&mut options);
-    options.request_timeout = usual_patience(&options);
+    options.request_timeout = default_request_timeout(&options);
     options.storage = StorageOptions {
         checkpoint_bytes_min: 1 << 40,
         log_bytes_in_memory_max: 1 << 30,
@@ -262,7 +262,7 @@ pub(crate) fn plain() -> Options {
 }
 
 /// How long requests wait if nothing is said.
-fn usual_patience(options: &Options) -> Duration {
+fn default_request_timeout(options: &Options) -> Duration {
     Duration::from_secs(2) + 2 * options.election()
 }
 
@@ -275,11 +275,11 @@ pub(super) fn write(options: &Options, policies: &Policies) -> String {
         for &(key, unit) in *keys {
             let number = policy(policies, key).or_else(|| number(options, key));
             if let Some(number) = number.filter(|it| Some(*it) != self::number(&plain, key)) {
-                lines.push(format!("{key} = {}\n", unit.write(number as i64)));
+                lines.push(format!("{key} = {}\n", unit.format(number as i64)));
             }
         }
-        let of_table = FLAGS.iter().filter(|(of, _)| of == title);
-        for key in of_table.flat_map(|(_, keys)| *keys) {
+        let table_flags = FLAGS.iter().filter(|(table_name, _)| table_name == title);
+        for key in table_flags.flat_map(|(_, keys)| *keys) {
             let flag = flag(options, key);
             if flag != self::flag(&plain, key) {
                 lines.push(format!("{key} = {flag}\n"));
@@ -330,8 +330,8 @@ fn number(options: &Options, key: &str) -> Option<u64> {
         "tick" => nanos(options.tick),
         "election_ticks" => u64::from(options.election_ticks),
         "request_timeout" => {
-            let is_usual = options.request_timeout == usual_patience(options);
-            return (!is_usual).then(|| nanos(options.request_timeout));
+            let is_default = options.request_timeout == default_request_timeout(options);
+            return (!is_default).then(|| nanos(options.request_timeout));
         }
         // No options of the world: see [`policy`].
         "promote_learners_after" | "replace_members_after" | "leave_slow_disk_after" => {

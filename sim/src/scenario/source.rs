@@ -29,7 +29,7 @@ impl std::error::Error for ScenarioError {}
 
 impl ScenarioError {
     /// An error that concerns a file as a whole.
-    pub fn of_file(file: &str, message: impl Into<String>) -> Self {
+    pub fn for_file(file: &str, message: impl Into<String>) -> Self {
         Self {
             file: file.to_owned(),
             line: 1,

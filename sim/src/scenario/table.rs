@@ -6,7 +6,7 @@ use std::ops::Range;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use super::draw::Choice;
+use super::sampler::Choice;
 use super::source::{ScenarioError, Source};
 use crate::units::{Number, Unit};
 
@@ -19,7 +19,7 @@ pub(super) struct Table<'s> {
     /// Its entries in the order of the text.
     entries: Vec<(&'s str, Range<usize>, &'s Spanned<DeValue<'s>>)>,
     /// The keys that were asked for.
-    known: Vec<&'static str>,
+    known_keys: Vec<&'static str>,
 }
 
 /// A value and its place.
@@ -46,14 +46,14 @@ impl<'s> Table<'s> {
             title: title.into(),
             span,
             entries,
-            known: Vec::new(),
+            known_keys: Vec::new(),
         }
     }
 
     /// The value of a key, if it is there.
     pub(super) fn take(&mut self, key: &'static str) -> Option<Value<'s>> {
-        if !self.known.contains(&key) {
-            self.known.push(key);
+        if !self.known_keys.contains(&key) {
+            self.known_keys.push(key);
         }
         let entry = self.entries.iter().find(|(name, ..)| *name == key);
         entry.map(|(_, _, value)| Value {
@@ -87,11 +87,11 @@ impl<'s> Table<'s> {
         let unknown = self
             .entries
             .iter()
-            .find(|(name, ..)| !self.known.contains(name));
+            .find(|(name, ..)| !self.known_keys.contains(name));
         let Some((name, span, _)) = unknown else {
             return Ok(());
         };
-        let known = self.known.iter().map(|key| format!("`{key}`"));
+        let known = self.known_keys.iter().map(|key| format!("`{key}`"));
         let known = known.collect::<Vec<_>>().join(", ");
         let message = format!(
             "unknown key `{name}` in {}: expected one of {known}",
@@ -300,9 +300,9 @@ impl<'s> Value<'s> {
 
     fn one_number(&self, unit: Unit) -> Result<i64, ScenarioError> {
         let number = match self.value.get_ref() {
-            DeValue::Integer(number) => unit.read_integer(number.as_str(), number.radix()),
-            DeValue::Float(number) => unit.read_float(number.as_str()),
-            DeValue::String(text) => unit.read_text(text),
+            DeValue::Integer(number) => unit.parse_integer(number.as_str(), number.radix()),
+            DeValue::Float(number) => unit.parse_float(number.as_str()),
+            DeValue::String(text) => unit.parse_text(text),
             _ => None,
         };
         number.ok_or_else(|| self.unexpected(&unit.expected()))

@@ -4,27 +4,27 @@ use expect_test::{Expect, expect};
 
 use super::Scenario;
 use crate::load::{Target as LoadTarget, WatchStart, Work};
-use crate::plan::{Kind, Shape, Target, Trigger, Way};
+use crate::plan::{Direction, Kind, Shape, Target, Trigger};
 
-const GOOD: &str = r#"format = 1
+const VALID: &str = r#"format = 1
 name = "x"
 [[load]]
 kind = "put"
 "#;
 
-fn refused(text: &str, expected: Expect) {
+fn assert_rejected(text: &str, expected: Expect) {
     let error = Scenario::parse("x.toml", text).expect_err("a bad file");
     expected.assert_eq(&error.to_string());
 }
 
 /// A good file with a line more.
-fn refused_with(line: &str, expected: Expect) {
-    refused(&format!("{GOOD}{line}"), expected);
+fn assert_line_rejected(line: &str, expected: Expect) {
+    assert_rejected(&format!("{VALID}{line}"), expected);
 }
 
 /// The same, for messages that list what others add to.
-fn begins_with(line: &str, expected: &str) {
-    let error = Scenario::parse("x.toml", &format!("{GOOD}{line}")).expect_err("a bad file");
+fn assert_error_prefix(line: &str, expected: &str) {
+    let error = Scenario::parse("x.toml", &format!("{VALID}{line}")).expect_err("a bad file");
     let text = error.to_string();
     assert!(text.starts_with(expected), "{text}");
 }
@@ -37,15 +37,15 @@ fn parse(text: &str) -> Scenario {
 }
 
 #[test]
-fn what_is_not_toml_is_refused_where_it_stops_being_so() {
-    refused(
+fn toml_syntax_errors_report_their_position() {
+    assert_rejected(
         "format = 1\nname = x\n",
         expect![[r#"
         x.toml:2:8: string values must be quoted, expected literal string
          2 | name = x
            |        ^"#]],
     );
-    refused(
+    assert_rejected(
         "format = 1\nformat = 1\n",
         expect![[r#"
         x.toml:2:1: duplicate key
@@ -55,43 +55,43 @@ fn what_is_not_toml_is_refused_where_it_stops_being_so() {
 }
 
 #[test]
-fn format_and_name_must_be_there_and_known() {
-    refused(
+fn format_name_and_workload_are_required() {
+    assert_rejected(
         "",
         expect![[r#"
         x.toml:1:1: missing key `format` in the scenario: expected `format = 1`
          1 | 
            | ^"#]],
     );
-    refused(
+    assert_rejected(
         "format = 2\n",
         expect![[r#"
         x.toml:1:10: found 2, expected 1, the only format version that this build supports
          1 | format = 2
            |          ^"#]],
     );
-    refused(
+    assert_rejected(
         "format = \"1\"\n",
         expect![[r#"
         x.toml:1:10: found "1", expected 1, the only format version that this build supports
          1 | format = "1"
            |          ^^^"#]],
     );
-    refused(
+    assert_rejected(
         "format = 1\n",
         expect![[r#"
         x.toml:1:1: missing key `name` in the scenario: expected the scenario's name as a string
          1 | format = 1
            | ^"#]],
     );
-    refused(
+    assert_rejected(
         "format = 1\nname = 7\n",
         expect![[r#"
         x.toml:2:8: found 7, expected the scenario's name as a string
          2 | name = 7
            |        ^"#]],
     );
-    refused(
+    assert_rejected(
         "format = 1\nname = \"x\"\n",
         expect![[r#"
         x.toml:1:1: the scenario has no workload: add at least one [[load]] table
@@ -101,36 +101,36 @@ fn format_and_name_must_be_there_and_known() {
 }
 
 #[test]
-fn unknown_keys_are_refused() {
-    refused_with(
+fn unknown_keys_are_rejected() {
+    assert_line_rejected(
         "rte = 7\n",
         expect![[r#"
         x.toml:5:1: unknown key `rte` in [[load]]: expected one of `kind`, `clients`, `keys`, `value_bytes`, `target`, `pause`, `rate`
          5 | rte = 7
            | ^^^"#]],
     );
-    refused(
+    assert_rejected(
         "format = 1\nname = \"x\"\ncolour = \"red\"\n",
         expect![[r#"
             x.toml:3:1: unknown key `colour` in the scenario: expected one of `format`, `name`, `base`, `seed`, `chance`, `cluster`, `storage`, `disk`, `network`, `comparisons`, `clocks`, `time`, `load`, `fault`, `swarm`, `expect`, `skip`
              3 | colour = "red"
                | ^^^^^^"#]],
     );
-    refused_with(
+    assert_line_rejected(
         "[network]\ndelay = \"1ms\"\nlos = 0.5\n",
         expect![[r#"
         x.toml:7:1: unknown key `los` in [network]: expected one of `delay`, `loss`, `repeat`, `overtake`, `bytes_per_second`, `queue`, `hold`
          7 | los = 0.5
            | ^^^"#]],
     );
-    refused_with(
+    assert_line_rejected(
         "[[fault]]\ndo = \"pause\"\nfrom = \"1s\"\nshape = \"halves\"\n",
         expect![[r#"
         x.toml:8:1: unknown key `shape` in [[fault]]: expected one of `do`, `id`, `node`, `from`, `for`, `until`, `p`, `repeat`, `every`
          8 | shape = "halves"
            | ^^^^^"#]],
     );
-    refused_with(
+    assert_line_rejected(
         "[[fault]]\ndo = \"reset\"\nfrom = \"1s\"\nfor = \"1s\"\n",
         expect![[r#"
         x.toml:8:1: unknown key `for` in [[fault]]: expected one of `do`, `id`, `node`, `from`, `p`, `repeat`, `every`
@@ -140,78 +140,78 @@ fn unknown_keys_are_refused() {
 }
 
 #[test]
-fn values_of_the_wrong_type_or_unit_are_refused() {
-    refused_with(
+fn wrong_types_and_units_are_rejected() {
+    assert_line_rejected(
         "[network]\nloss = \"much\"\n",
         expect![[r#"
         x.toml:6:8: found "much", expected a fraction from 0 to 1 such as 0.05
          6 | loss = "much"
            |        ^^^^^^"#]],
     );
-    refused_with(
+    assert_line_rejected(
         "[network]\nloss = 1.5\n",
         expect![[r#"
         x.toml:6:8: found 1.5, expected a fraction from 0 to 1 such as 0.05
          6 | loss = 1.5
            |        ^^^"#]],
     );
-    refused_with(
+    assert_line_rejected(
         "[network]\ndelay = 5\n",
         expect![[r#"
         x.toml:6:9: found 5, expected a nonzero duration such as "250ms" or "5s"
          6 | delay = 5
            |         ^"#]],
     );
-    refused_with(
+    assert_line_rejected(
         "[network]\ndelay = \"5 ms\"\n",
         expect![[r#"
         x.toml:6:9: found "5 ms", expected a nonzero duration such as "250ms" or "5s"
          6 | delay = "5 ms"
            |         ^^^^^^"#]],
     );
-    refused_with(
+    assert_line_rejected(
         "[network]\nhold = 1\n",
         expect![[r#"
         x.toml:6:8: found 1, expected true or false
          6 | hold = 1
            |        ^"#]],
     );
-    refused_with(
+    assert_line_rejected(
         "[cluster]\nmembers = 9\n",
         expect![[r#"
         x.toml:6:11: found 9, expected a whole number from 1 to 5
          6 | members = 9
            |           ^"#]],
     );
-    refused_with(
+    assert_line_rejected(
         "[cluster]\nmembers = [3, 4, 5]\n",
         expect![[r#"
         x.toml:6:11: found an array of length 3, expected a range [min, max]; for a list of choices, use { one_of = [..] }
          6 | members = [3, 4, 5]
            |           ^^^^^^^^^"#]],
     );
-    refused_with(
+    assert_line_rejected(
         "[cluster]\nmembers = [5, 3]\n",
         expect![[r#"
         x.toml:6:11: the range is reversed: 5 is greater than 3; write it as [min, max]
          6 | members = [5, 3]
            |           ^^^^^^"#]],
     );
-    refused_with(
+    assert_line_rejected(
         "[cluster]\nmembers = { one_of = [] }\n",
         expect![[r#"
         x.toml:6:22: `one_of` is empty: list at least one value
          6 | members = { one_of = [] }
            |                      ^^"#]],
     );
-    refused_with(
+    assert_line_rejected(
         "[cluster]\nmembers = { any_of = [1] }\n",
         expect![[r#"
         x.toml:6:11: missing key `one_of` in the inline table: expected an array of values
          6 | members = { any_of = [1] }
            |           ^^^^^^^^^^^^^^^^"#]],
     );
-    refused(
+    assert_rejected(
         "cluster = 3\nformat = 1\nname = \"x\"\n",
         expect![[r#"
         x.toml:1:11: found 3, expected the table [cluster]
@@ -221,115 +221,115 @@ fn values_of_the_wrong_type_or_unit_are_refused() {
 }
 
 #[test]
-fn unknown_names_are_refused_with_those_that_are_known() {
-    refused(
+fn unknown_name_errors_list_the_valid_names() {
+    assert_rejected(
         "format = 1\nname = \"x\"\n[[load]]\nkind = \"putt\"\n",
         expect![[r#"
         x.toml:4:8: found "putt", expected one of "mixed", "put", "get", "get-serializable", "range", "range-serializable", "delete", "txn", "cas-chain", "register", "lease", "lock", "election", "watch", "compaction", "checkpoint", "backup", "auth", "txn-read", "auth-login", "range-selected", "bulk"
          4 | kind = "putt"
            |        ^^^^^^"#]],
     );
-    refused_with(
+    assert_line_rejected(
         "target = \"everybody\"\n",
         expect![[r#"
         x.toml:5:10: found "everybody", expected one of "any", "each-member", "leader", "follower"
          5 | target = "everybody"
            |          ^^^^^^^^^^^"#]],
     );
-    begins_with(
+    assert_error_prefix(
         "[[fault]]\ndo = \"explode\"\nfrom = \"1s\"\n",
         "x.toml:6:6: found \"explode\", expected one of \"crash\", ",
     );
-    refused_with(
+    assert_line_rejected(
         "[[fault]]\ndo = \"pause\"\nnode = \"m4\"\nfrom = \"1s\"\n",
         expect![[r#"
         x.toml:7:8: found "m4", expected "any", "leader", "follower", "m1" to "m3", "ID.target" or "not ID.target", where ID names an earlier fault
          7 | node = "m4"
            |        ^^^^"#]],
     );
-    refused_with(
+    assert_line_rejected(
         "[[fault]]\ndo = \"pause\"\nnode = \"cut.target\"\nfrom = \"1s\"\n",
         expect![[r#"
         x.toml:7:8: found "cut.target", expected "any", "leader", "follower", "m1" to "m3", "ID.target" or "not ID.target", where ID names an earlier fault
          7 | node = "cut.target"
            |        ^^^^^^^^^^^^"#]],
     );
-    begins_with(
+    assert_error_prefix(
         "[expect]\npass = [\"raft.*\", \"raff.*\"]\n",
         "x.toml:6:19: \"raff.*\" matches no property: expected a prefix followed by `*`, or one of ",
     );
-    begins_with(
+    assert_error_prefix(
         "[expect]\nsometimes = [\"leader.lost\"]\n",
         "x.toml:6:14: found \"leader.lost\", expected one of \"leader.elected\", ",
     );
 }
 
 #[test]
-fn what_cannot_be_is_refused() {
-    refused_with(
+fn impossible_combinations_are_rejected() {
+    assert_line_rejected(
         "rate = 5\npause = \"1s\"\n",
         expect![[r#"
         x.toml:3:1: `rate` and `pause` cannot be combined: use only one of them
          3 | [[load]]
            | ^^^^^^^^"#]],
     );
-    refused_with(
+    assert_line_rejected(
         "[time]\nsafety = \"5s\"\n[[fault]]\ndo = \"pause\"\nfrom = \"6s\"\n",
         expect![[r#"
         x.toml:9:8: this fault would never start, because faults stop by 5 s: use an earlier `from`, or raise `safety` in [time]
          9 | from = "6s"
            |        ^^^^"#]],
     );
-    refused_with(
+    assert_line_rejected(
         "[[fault]]\ndo = \"pause\"\nfrom = \"3s\"\nuntil = \"2s\"\n",
         expect![[r#"
         x.toml:8:9: `until` must be later than `from`, for every value in their ranges
          8 | until = "2s"
            |         ^^^^"#]],
     );
-    refused_with(
+    assert_line_rejected(
         "[[fault]]\ndo = \"pause\"\nfrom = \"3s\"\nuntil = \"4s\"\nfor = \"1s\"\n",
         expect![[r#"
         x.toml:5:1: the fault has more than one end: use only one of `for`, `until` and `restart_after`
          5 | [[fault]]
            | ^^^^^^^^^"#]],
     );
-    refused_with(
+    assert_line_rejected(
         "[[fault]]\ndo = \"pause\"\nfrom = \"1s\"\nevery = \"1s\"\n",
         expect![[r#"
         x.toml:5:1: `every` requires `repeat`, and a `from` that is a time rather than a condition
          5 | [[fault]]
            | ^^^^^^^^^"#]],
     );
-    refused_with(
+    assert_line_rejected(
         "[[fault]]\ndo = \"pause\"\n",
         expect![[r#"
         x.toml:5:1: missing key `from` in [[fault]]: expected a time such as "5s", or { when = "leader.last > 20" }
          5 | [[fault]]
            | ^^^^^^^^^"#]],
     );
-    refused_with(
+    assert_line_rejected(
         "[[fault]]\ndo = \"partition\"\nshape = \"split\"\nsize = 3\nfrom = \"1s\"\n",
         expect![[r#"
         x.toml:8:8: `size` is too large: 3 must be less than the smallest cluster size, which is 3
          8 | size = 3
            |        ^"#]],
     );
-    refused_with(
+    assert_line_rejected(
         "[cluster]\nmembers = [1, 5]\n[[fault]]\ndo = \"partition\"\nshape = \"bridge\"\nfrom = \"1s\"\n",
         expect![[r#"
             x.toml:9:9: the shape "bridge" requires at least 3 members in every run: raise `members` in [cluster]
              9 | shape = "bridge"
                |         ^^^^^^^^"#]],
     );
-    refused_with(
+    assert_line_rejected(
         "[[fault]]\nid = \"m1\"\ndo = \"pause\"\nfrom = \"1s\"\n",
         expect![[r#"
         x.toml:6:6: the fault ID "m1" is reserved: choose another
          6 | id = "m1"
            |      ^^^^"#]],
     );
-    refused_with(
+    assert_line_rejected(
         "[[fault]]\nid = \"Cut it\"\ndo = \"pause\"\nfrom = \"1s\"\n",
         expect![[r#"
         x.toml:6:6: found "Cut it", expected an ID such as "cut": a lowercase letter, then lowercase letters, digits or hyphens
@@ -337,7 +337,7 @@ fn what_cannot_be_is_refused() {
            |      ^^^^^^^^"#]],
     );
     let pause = "[[fault]]\nid = \"a\"\ndo = \"pause\"\nfrom = \"1s\"\n";
-    refused_with(
+    assert_line_rejected(
         &format!("{pause}{pause}"),
         expect![[r#"
         x.toml:10:6: duplicate fault ID "a": each fault needs its own
@@ -347,72 +347,72 @@ fn what_cannot_be_is_refused() {
 }
 
 #[test]
-fn conditions_are_refused_at_the_word_that_is_wrong() {
-    let refused_when = |condition: &str, expected: Expect| {
+fn condition_errors_point_at_the_invalid_token() {
+    let assert_condition_rejected = |condition: &str, expected: Expect| {
         let line =
             "[[fault]]\nid = \"a\"\ndo = \"pause\"\nfrom = \"1s\"\n[[fault]]\ndo = \"pause\"\n";
-        refused_with(
+        assert_line_rejected(
             &format!("{line}from = {{ when = \"{condition}\" }}\n"),
             expected,
         );
     };
-    refused_when(
+    assert_condition_rejected(
         "",
         expect![[r#"
         x.toml:11:18: found the end of the condition, expected a number or a variable such as `leader.last`
          11 | from = { when = "" }
             |                  ^"#]],
     );
-    refused_when(
+    assert_condition_rejected(
         "leader.last >",
         expect![[r#"
         x.toml:11:30: found the end of the condition, expected a number or a variable such as `leader.last`
          11 | from = { when = "leader.last >" }
             |                              ^"#]],
     );
-    refused_when(
+    assert_condition_rejected(
         "leader.last > much",
         expect![[r#"
         x.toml:11:32: found `much`, expected a number or a variable such as `leader.last`
          11 | from = { when = "leader.last > much" }
             |                                ^^^^"#]],
     );
-    refused_when(
+    assert_condition_rejected(
         "leader.lst > 5",
         expect![[r#"
         x.toml:11:25: `leader` has no field `lst`: expected one of term, committed, applied, last, durable, revision, compacted, leads, runs, checkpoints, snapshots
          11 | from = { when = "leader.lst > 5" }
             |                         ^^^"#]],
     );
-    refused_when(
+    assert_condition_rejected(
         "b.target.last > 5",
         expect![[r#"
         x.toml:11:18: found `b.target`, expected one of cluster, leader, m1, m2, m3, a, a.target (a fault must be defined before it is referenced)
          11 | from = { when = "b.target.last > 5" }
             |                  ^^^^^^^^"#]],
     );
-    refused_when(
+    assert_condition_rejected(
         "a.last > 5",
         expect![[r#"
         x.toml:11:20: `a` has no field `last`: expected one of begun, over
          11 | from = { when = "a.last > 5" }
             |                    ^^^^"#]],
     );
-    refused_when(
+    assert_condition_rejected(
         "m4.last > 5",
         expect![[r#"
         x.toml:11:18: found `m4`, expected one of cluster, leader, m1, m2, m3, a, a.target (a fault must be defined before it is referenced)
          11 | from = { when = "m4.last > 5" }
             |                  ^^"#]],
     );
-    refused_when(
+    assert_condition_rejected(
         "leader.last > 5 or leader.term > 2",
         expect![[r#"
         x.toml:11:34: found `or`, expected `and` or the end of the condition
          11 | from = { when = "leader.last > 5 or leader.term > 2" }
             |                                  ^^"#]],
     );
-    refused_when(
+    assert_condition_rejected(
         "5",
         expect![[r#"
         x.toml:11:18: found the end of the condition, expected one of <, <=, ==, !=, >=, >
@@ -424,7 +424,7 @@ fn conditions_are_refused_at_the_word_that_is_wrong() {
 #[test]
 fn an_incomplete_watch_start_is_an_error() {
     for start in ["head ", "head −3"] {
-        begins_with(
+        assert_error_prefix(
             &format!("[[load]]\nkind = \"watch\"\nstart = \"{start}\"\n"),
             &format!("x.toml:7:9: found \"{start}\", expected one of \"any\", "),
         );
@@ -432,7 +432,7 @@ fn an_incomplete_watch_start_is_an_error() {
 }
 
 #[test]
-fn a_scenario_means_what_it_says() {
+fn parsed_options_match_the_file() {
     let text = r#"format = 1
 name = "x"
 [cluster]
@@ -475,7 +475,7 @@ restart_after = "100ms"
     let [cut, loss] = &options.plan[..] else {
         panic!("{:?}", options.plan)
     };
-    assert_eq!(cut.kind, Kind::Partition(Shape::Split(2), Way::Out));
+    assert_eq!(cut.kind, Kind::Partition(Shape::Split(2), Direction::Out));
     assert_eq!(cut.target, Target::Leader);
     assert_eq!(cut.from, Trigger::At(2_000_000_000));
     assert_eq!(cut.until, Trigger::At(3_000_000_000));
@@ -495,9 +495,9 @@ restart_after = "100ms"
 }
 
 #[test]
-fn faults_that_a_seed_does_without_take_those_that_speak_of_them_along() {
+fn omitting_a_fault_omits_its_dependents() {
     let text = format!(
-        "{GOOD}[[fault]]\nid = \"a\"\ndo = \"pause\"\nfrom = \"1s\"\np = 0.5\n\
+        "{VALID}[[fault]]\nid = \"a\"\ndo = \"pause\"\nfrom = \"1s\"\np = 0.5\n\
          [[fault]]\nid = \"b\"\ndo = \"pause\"\nnode = \"a.target\"\nfrom = \"2s\"\n\
          [[fault]]\nid = \"c\"\ndo = \"crash\"\nfrom = \"3s\"\nrepeat = 2\nevery = \"1s\"\n"
     );
@@ -513,10 +513,10 @@ fn faults_that_a_seed_does_without_take_those_that_speak_of_them_along() {
 }
 
 #[test]
-fn a_change_in_one_line_leaves_the_other_draws_alone() {
+fn editing_one_key_does_not_change_other_samples() {
     let with = |loss: &str| {
         let text = format!(
-            "{GOOD}[network]\nloss = {loss}\ndelay = [\"1ms\", \"50ms\"]\n\
+            "{VALID}[network]\nloss = {loss}\ndelay = [\"1ms\", \"50ms\"]\n\
              [[fault]]\ndo = \"pause\"\nfrom = [\"1s\", \"9s\"]\n"
         );
         let options = parse(&text).options(5);

@@ -29,14 +29,14 @@ const FIELDS: &[(&str, Field)] = &[
     ("checkpoints", Field::Checkpoints),
     ("snapshots", Field::Snapshots),
 ];
-const FIELDS_OF_CLUSTER: &[(&str, Field)] = &[
+const CLUSTER_FIELDS: &[(&str, Field)] = &[
     ("committed", Field::Committed),
     ("revision", Field::Revision),
     ("compacted", Field::Compacted),
     ("leads", Field::Leads),
     ("voters", Field::Voters),
 ];
-const FIELDS_OF_FAULT: &[(&str, Field)] = &[("begun", Field::Begun), ("over", Field::Over)];
+const FAULT_FIELDS: &[(&str, Field)] = &[("begun", Field::Begun), ("over", Field::Over)];
 const RELATIONS: &[(&str, Relation)] = &[
     ("<", Relation::Less),
     ("<=", Relation::AtMost),
@@ -93,14 +93,11 @@ fn term(term: Term, ids: &[String]) -> String {
     let Some((subject, field)) = term.shown else {
         return term.plus.to_string();
     };
-    let mut fields = FIELDS
-        .iter()
-        .chain(FIELDS_OF_CLUSTER)
-        .chain(FIELDS_OF_FAULT);
-    let (what, _) = fields
+    let mut fields = FIELDS.iter().chain(CLUSTER_FIELDS).chain(FAULT_FIELDS);
+    let (field_name, _) = fields
         .find(|(_, it)| *it == field)
         .expect("every field has a name");
-    let who = match subject {
+    let subject_name = match subject {
         Subject::Cluster => "cluster".to_owned(),
         Subject::Leader => "leader".to_owned(),
         Subject::Member(number) => format!("m{number}"),
@@ -110,28 +107,28 @@ fn term(term: Term, ids: &[String]) -> String {
         Subject::TargetOf(fault) => format!("{}.target", ids[fault]),
     };
     match term.plus {
-        0 => format!("{who}.{what}"),
-        plus if plus < 0 => format!("{who}.{what} - {}", -plus),
-        plus => format!("{who}.{what} + {plus}"),
+        0 => format!("{subject_name}.{field_name}"),
+        plus if plus < 0 => format!("{subject_name}.{field_name} - {}", -plus),
+        plus => format!("{subject_name}.{field_name} + {plus}"),
     }
 }
 
 /// Reads a condition. Faults in it are numbered by their place among the names.
 pub(super) fn read(value: Value<'_>, names: &Names<'_>) -> Result<Predicate, ScenarioError> {
     let text = value.text("a condition such as \"leader.last > 20\"")?;
-    let words = words(text);
-    let mut rest = &words[..];
+    let tokens = tokenize(text);
+    let mut rest = &tokens[..];
     let mut comparisons = Vec::new();
     loop {
-        let (comparison, left) = read_comparison(value, names, text, rest)?;
+        let (comparison, remaining) = read_comparison(value, names, text, rest)?;
         comparisons.push(comparison);
-        rest = match left {
+        rest = match remaining {
             [] => break,
-            [("and", _), left @ ..] => left,
-            [(word, place), ..] => {
+            [("and", _), remaining @ ..] => remaining,
+            [(token, span), ..] => {
                 return Err(value.error_within(
-                    place.clone(),
-                    format!("found `{word}`, expected `and` or the end of the condition"),
+                    span.clone(),
+                    format!("found `{token}`, expected `and` or the end of the condition"),
                 ));
             }
         };
@@ -142,25 +139,25 @@ pub(super) fn read(value: Value<'_>, names: &Names<'_>) -> Result<Predicate, Sce
     })
 }
 
-fn words(text: &str) -> Vec<(&str, Range<usize>)> {
-    let place = |word: &str| {
-        let start = word.as_ptr() as usize - text.as_ptr() as usize;
-        start..start + word.len()
+fn tokenize(text: &str) -> Vec<(&str, Range<usize>)> {
+    let span = |token: &str| {
+        let start = token.as_ptr() as usize - text.as_ptr() as usize;
+        start..start + token.len()
     };
     text.split_whitespace()
-        .map(|word| (word, place(word)))
+        .map(|token| (token, span(token)))
         .collect()
 }
 
-type Words<'t> = [(&'t str, Range<usize>)];
+type Tokens<'t> = [(&'t str, Range<usize>)];
 
 fn read_comparison<'w, 't>(
     value: Value<'_>,
     names: &Names<'_>,
     text: &str,
-    words: &'w Words<'t>,
-) -> Result<(Comparison, &'w Words<'t>), ScenarioError> {
-    let (left, rest) = read_term(value, names, text, words)?;
+    tokens: &'w Tokens<'t>,
+) -> Result<(Comparison, &'w Tokens<'t>), ScenarioError> {
+    let (left, rest) = read_term(value, names, text, tokens)?;
     match rest {
         [] | [("and", _), ..] if left.shown.is_some() => {
             let comparison = Comparison {
@@ -173,11 +170,11 @@ fn read_comparison<'w, 't>(
             };
             Ok((comparison, rest))
         }
-        [(word, place), rest @ ..] => {
-            let known = RELATIONS.iter().find(|(name, _)| name == word);
+        [(token, span), rest @ ..] => {
+            let known = RELATIONS.iter().find(|(name, _)| name == token);
             let Some((_, relation)) = known else {
-                let message = format!("found `{word}`, expected one of <, <=, ==, !=, >=, >");
-                return Err(value.error_within(place.clone(), message));
+                let message = format!("found `{token}`, expected one of <, <=, ==, !=, >=, >");
+                return Err(value.error_within(span.clone(), message));
             };
             let (right, rest) = read_term(value, names, text, rest)?;
             let relation = *relation;
@@ -204,74 +201,86 @@ fn read_term<'w, 't>(
     value: Value<'_>,
     names: &Names<'_>,
     text: &str,
-    words: &'w Words<'t>,
-) -> Result<(Term, &'w Words<'t>), ScenarioError> {
-    let [(word, place), rest @ ..] = words else {
+    tokens: &'w Tokens<'t>,
+) -> Result<(Term, &'w Tokens<'t>), ScenarioError> {
+    let [(token, span), rest @ ..] = tokens else {
         let expected = "a number or a variable such as `leader.last`";
         return Err(missing(value, text, expected));
     };
-    if let Ok(number) = word.parse::<i64>() {
+    if let Ok(number) = token.parse::<i64>() {
         let term = Term {
             shown: None,
             plus: number,
         };
         return Ok((term, rest));
     }
-    let shown = Some(read_shown(value, names, word, place)?);
+    let variable = Some(read_variable(value, names, token, span)?);
     match rest {
         [(sign @ ("+" | "-"), _), rest @ ..] => {
-            let [(word, place), rest @ ..] = rest else {
+            let [(token, span), rest @ ..] = rest else {
                 return Err(missing(value, text, "a number"));
             };
-            let Ok(number) = word.parse::<i32>() else {
-                let message = format!("found `{word}`, expected a number");
-                return Err(value.error_within(place.clone(), message));
+            let Ok(number) = token.parse::<i32>() else {
+                let message = format!("found `{token}`, expected a number");
+                return Err(value.error_within(span.clone(), message));
             };
             let number = i64::from(number);
             let plus = if *sign == "+" { number } else { -number };
-            Ok((Term { shown, plus }, rest))
+            Ok((
+                Term {
+                    shown: variable,
+                    plus,
+                },
+                rest,
+            ))
         }
-        _ => Ok((Term { shown, plus: 0 }, rest)),
+        _ => Ok((
+            Term {
+                shown: variable,
+                plus: 0,
+            },
+            rest,
+        )),
     }
 }
 
-fn read_shown(
+fn read_variable(
     value: Value<'_>,
     names: &Names<'_>,
-    word: &str,
-    place: &Range<usize>,
+    token: &str,
+    span: &Range<usize>,
 ) -> Result<(Subject, Field), ScenarioError> {
-    let Some((who, what)) = word.rsplit_once('.') else {
+    let Some((subject_name, field_name)) = token.rsplit_once('.') else {
         let message =
-            format!("found `{word}`, expected a number or a variable such as `leader.last`");
-        return Err(value.error_within(place.clone(), message));
+            format!("found `{token}`, expected a number or a variable such as `leader.last`");
+        return Err(value.error_within(span.clone(), message));
     };
-    let member = names.member(who).map(Subject::Member);
+    let member = names.member(subject_name).map(Subject::Member);
     let fault = |id: &str| names.fault(id).map(Subject::TargetOf);
-    let (subject, fields) = match who {
-        "cluster" => (Some(Subject::Cluster), FIELDS_OF_CLUSTER),
+    let (subject, fields) = match subject_name {
+        "cluster" => (Some(Subject::Cluster), CLUSTER_FIELDS),
         "leader" => (Some(Subject::Leader), FIELDS),
         _ if member.is_some() => (member, FIELDS),
-        _ => match who.strip_suffix(".target") {
+        _ => match subject_name.strip_suffix(".target") {
             Some(id) => (fault(id), FIELDS),
-            None => (fault(who), FIELDS_OF_FAULT),
+            None => (fault(subject_name), FAULT_FIELDS),
         },
     };
     let Some(subject) = subject else {
         let message = format!(
-            "found `{who}`, expected one of {} (a fault must be defined before it is referenced)",
+            "found `{subject_name}`, expected one of {} (a fault must be defined before it is referenced)",
             names.subjects()
         );
-        return Err(value.error_within(place.start..place.start + who.len(), message));
+        return Err(value.error_within(span.start..span.start + subject_name.len(), message));
     };
-    let field = fields.iter().find(|(name, _)| *name == what);
+    let field = fields.iter().find(|(name, _)| *name == field_name);
     let Some((_, field)) = field else {
         let known: Vec<_> = fields.iter().map(|(name, _)| *name).collect();
         let message = format!(
-            "`{who}` has no field `{what}`: expected one of {}",
+            "`{subject_name}` has no field `{field_name}`: expected one of {}",
             known.join(", ")
         );
-        return Err(value.error_within(place.start + who.len() + 1..place.end, message));
+        return Err(value.error_within(span.start + subject_name.len() + 1..span.end, message));
     };
     Ok((subject, *field))
 }

@@ -3,33 +3,33 @@
 //! What is written is read as the same options, but for what no scenario can say and no run needs: the names of faults,
 //! and ends of what is over at once. Whatever is as in `base = "plain"` is left out.
 
-use super::fault::{ALTERATIONS, CUTS, Cut, PLACES, WAYS};
-use super::load::{TARGETS, more_of};
+use super::fault::{ALTERATIONS, DIRECTIONS, ROT_TARGETS, SHAPES, ShapeSpec};
+use super::load::{TARGETS, extra_keys};
 use super::plan::FOREVER_NS;
 use super::{FORMAT, settings, when};
-use crate::decisions::Chance;
+use crate::decisions::RandomSources;
 use crate::load::{Group, WatchStart, Work};
 use crate::options::{Case, Options};
-use crate::plan::kinds::Length;
-use crate::plan::{Fault, Kind, Shape, Target, Trigger, Way};
+use crate::plan::kinds::FaultDuration;
+use crate::plan::{Direction, Fault, Kind, Shape, Target, Trigger};
 use crate::units::Unit;
 
 const SECOND: i64 = 1_000_000_000;
 /// How wide the comment is.
-const WIDTH: usize = 118;
+const COMMENT_WIDTH: usize = 118;
 
 /// The scenario that makes this run. `about` says what it shows.
 pub fn write(name: &str, about: &str, case: &Case) -> String {
     let Case {
         seed,
-        chance,
+        chance: sources,
         policies,
         options,
     } = case;
     let mut text = comment(about);
     text += &format!("format = {FORMAT}\nname = \"{name}\"\nbase = \"plain\"\nseed = {seed}\n");
-    if *chance != Chance::ALL {
-        let names = chance.names().map(|name| format!("\"{name}\""));
+    if *sources != RandomSources::ALL {
+        let names = sources.names().map(|name| format!("\"{name}\""));
         let names: Vec<_> = names.collect();
         text += &format!("chance = [{}]\n", names.join(", "));
     }
@@ -48,7 +48,7 @@ fn comment(about: &str) -> String {
     let mut text = String::new();
     let mut line = "#".to_owned();
     for word in about.split_whitespace() {
-        if line.len() + 1 + word.len() > WIDTH && line.len() > 1 {
+        if line.len() + 1 + word.len() > COMMENT_WIDTH && line.len() > 1 {
             text += &format!("{line}\n");
             line = "#".to_owned();
         }
@@ -66,30 +66,40 @@ fn name<T: PartialEq>(table: &[(&'static str, T)], it: &T) -> &'static str {
 fn load(group: &Group) -> String {
     let kind = group.work.name();
     let mut text = format!("\n[[load]]\nkind = \"{kind}\"\n");
-    let usual = Group::of(Work::named(kind).expect("every kind has a name"));
-    let mut add = |key: &str, number: u64, usual: u64, unit: Unit| {
-        if number != usual {
-            text += &format!("{key} = {}\n", unit.write(number as i64));
+    let default = Group::of(Work::named(kind).expect("every kind has a name"));
+    let mut add = |key: &str, number: u64, default: u64, unit: Unit| {
+        if number != default {
+            text += &format!("{key} = {}\n", unit.format(number as i64));
         }
     };
-    add("clients", group.clients, usual.clients, Unit::Count(1, 100));
-    add("keys", group.keys, usual.keys, Unit::Count(1, 20));
+    add(
+        "clients",
+        group.clients,
+        default.clients,
+        Unit::Count(1, 100),
+    );
+    add("keys", group.keys, default.keys, Unit::Count(1, 20));
     let bytes = Unit::Bytes(1, 1_000_000);
     add(
         "value_bytes",
         group.value_bytes_max,
-        usual.value_bytes_max,
+        default.value_bytes_max,
         bytes,
     );
     let pause_ns = match group.work {
         Work::Watch(_) => SECOND as u64 / 100,
-        _ => usual.think_ns,
+        _ => default.think_ns,
     };
     add("pause", group.think_ns, pause_ns, Unit::Duration(1));
-    for &(key, unit) in more_of(&group.work) {
-        add(key, more(&group.work, key), more(&usual.work, key), unit);
+    for &(key, unit) in extra_keys(&group.work) {
+        add(
+            key,
+            extra_value(&group.work, key),
+            extra_value(&default.work, key),
+            unit,
+        );
     }
-    if group.target != usual.target {
+    if group.target != default.target {
         text += &format!("target = \"{}\"\n", name(TARGETS, &group.target));
     }
     if let Work::Watch(watch) = &group.work
@@ -101,7 +111,7 @@ fn load(group: &Group) -> String {
 }
 
 /// A number that only some kinds of work have.
-fn more(work: &Work, key: &str) -> u64 {
+fn extra_value(work: &Work, key: &str) -> u64 {
     match (work, key) {
         (Work::Mixed { compaction_ppm, .. }, "compactions") => u64::from(*compaction_ppm),
         (Work::Mixed { lease_ppm, .. }, "leases") => u64::from(*lease_ppm),
@@ -155,12 +165,12 @@ fn ids(plan: &[Fault]) -> Vec<String> {
 }
 
 fn fault(fault: &Fault, number: usize, ids: &[String], options: &Options) -> String {
-    let row = fault.kind.row();
-    let kind = row.name;
+    let kind_spec = fault.kind.spec();
+    let kind = kind_spec.name;
     let mut text = format!("\n[[fault]]\nid = \"{}\"\ndo = \"{kind}\"\n", ids[number]);
-    for setting in row.numbers {
-        if let Some(number) = (setting.of)(&fault.kind) {
-            text += &format!("{} = {}\n", setting.key, setting.unit.write(number));
+    for parameter in kind_spec.parameters {
+        if let Some(number) = (parameter.get)(&fault.kind) {
+            text += &format!("{} = {}\n", parameter.key, parameter.unit.format(number));
         }
     }
     let node = match &fault.target {
@@ -171,45 +181,49 @@ fn fault(fault: &Fault, number: usize, ids: &[String], options: &Options) -> Str
         Target::SameAs(other) => Some(format!("{}.target", ids[*other])),
         Target::NotSameAs(other) => Some(format!("not {}.target", ids[*other])),
     };
-    if let Some(node) = node.filter(|_| !row.hits_all) {
+    if let Some(node) = node.filter(|_| !kind_spec.targets_all) {
         text += &format!("node = \"{node}\"\n");
     }
     match &fault.kind {
-        Kind::Partition(shape, way) | Kind::Flap(shape, way, _) => {
-            let cut = match shape {
-                Shape::Isolate => Cut::Isolate,
-                Shape::Split(_) => Cut::Split,
-                Shape::Halves => Cut::Halves,
-                Shape::Bridge => Cut::Bridge,
-                Shape::Shatter => Cut::Shatter,
+        Kind::Partition(shape, direction) | Kind::Flap(shape, direction, _) => {
+            let shape_spec = match shape {
+                Shape::Isolate => ShapeSpec::Isolate,
+                Shape::Split(_) => ShapeSpec::Split,
+                Shape::Halves => ShapeSpec::Halves,
+                Shape::Bridge => ShapeSpec::Bridge,
+                Shape::Shatter => ShapeSpec::Shatter,
             };
-            if cut != Cut::Isolate {
-                text += &format!("shape = \"{}\"\n", name(CUTS, &cut));
+            if shape_spec != ShapeSpec::Isolate {
+                text += &format!("shape = \"{}\"\n", name(SHAPES, &shape_spec));
             }
-            if *way != Way::Both {
-                text += &format!("way = \"{}\"\n", name(WAYS, way));
+            if *direction != Direction::Both {
+                text += &format!("way = \"{}\"\n", name(DIRECTIONS, direction));
             }
         }
-        Kind::Rot(place) => text += &format!("place = \"{}\"\n", name(PLACES, place)),
+        Kind::Rot(rot_target) => {
+            text += &format!("place = \"{}\"\n", name(ROT_TARGETS, rot_target))
+        }
         Kind::Alter(change) => text += &format!("change = \"{}\"\n", name(ALTERATIONS, change)),
         _ => {}
     }
-    text += &format!("from = {}\n", moment(&fault.from, ids));
+    text += &format!("from = {}\n", format_trigger(&fault.from, ids));
     let lasts_to_the_end = fault.until == Trigger::At(options.safety_ns);
-    let key = match (row.length, &fault.until) {
-        (Length::Moment | Length::Outage, _) => return text,
-        (Length::Absence, Trigger::At(_)) => "restart_after",
-        (Length::Interval, Trigger::At(_)) if lasts_to_the_end && kind != "rolling-restart" => {
+    let key = match (kind_spec.duration, &fault.until) {
+        (FaultDuration::Instant | FaultDuration::Outage, _) => return text,
+        (FaultDuration::Downtime, Trigger::At(_)) => "restart_after",
+        (FaultDuration::Interval, Trigger::At(_))
+            if lasts_to_the_end && kind != "rolling-restart" =>
+        {
             return text;
         }
-        (Length::Interval, Trigger::At(_)) => "for",
+        (FaultDuration::Interval, Trigger::At(_)) => "for",
         (_, Trigger::When { .. }) => "until",
     };
-    text + &format!("{key} = {}\n", moment(&fault.until, ids))
+    text + &format!("{key} = {}\n", format_trigger(&fault.until, ids))
 }
 
-fn moment(trigger: &Trigger, ids: &[String]) -> String {
-    let duration = |nanos: u64| Unit::Duration(0).write(nanos as i64);
+fn format_trigger(trigger: &Trigger, ids: &[String]) -> String {
+    let duration = |nanos: u64| Unit::Duration(0).format(nanos as i64);
     match trigger {
         Trigger::At(at_ns) => duration(*at_ns),
         Trigger::When {
@@ -234,7 +248,7 @@ mod tests {
     use crate::scenario::{Scenario, files};
 
     /// The run that the text of this one makes, and the text.
-    fn again(case: &Case) -> (Case, String) {
+    fn round_trip(case: &Case) -> (Case, String) {
         let text = write("x", "What is read again.", case);
         let scenario = match Scenario::parse("x.toml", &text) {
             Ok(scenario) => scenario,
@@ -245,14 +259,14 @@ mod tests {
     }
 
     #[test]
-    fn the_run_of_any_seed_can_be_written_and_is_read_as_the_same() {
+    fn random_runs_round_trip_through_a_scenario() {
         for seed in 0..300 {
-            let mut case = Case::new(seed, Options::draw(seed));
+            let mut case = Case::new(seed, Options::sample(seed));
             if seed % 2 == 1 {
                 case.chance = case.chance.without("disks").without("checks");
             }
-            crate::shrink::make_sayable(&mut case.options);
-            let (mut read, text) = again(&case);
+            crate::shrink::normalize(&mut case.options);
+            let (mut read, text) = round_trip(&case);
             let names = case.options.plan.iter().map(|fault| fault.name.clone());
             for (fault, name) in read.options.plan.iter_mut().zip(names) {
                 fault.name = name;
@@ -266,13 +280,13 @@ mod tests {
     }
 
     #[test]
-    fn the_run_of_any_scenario_can_be_written() {
+    fn every_scenario_round_trips() {
         let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/../scenarios");
         for scenario in files::find(directory).expect("good scenarios") {
             for seed in 0..4 {
                 let mut case = scenario.case(seed);
-                crate::shrink::make_sayable(&mut case.options);
-                let (read, text) = again(&case);
+                crate::shrink::normalize(&mut case.options);
+                let (read, text) = round_trip(&case);
                 assert_eq!(read.options.plan.len(), case.options.plan.len(), "{text}");
                 assert_eq!(write("x", "What is read again.", &read), text);
             }

@@ -15,13 +15,13 @@ pub(super) enum Knob {
     Tick,
     ElectionTicks,
     /// Of a message.
-    Delay,
-    Safety,
+    Latency,
+    Duration,
     /// Of the load's group with this place.
     Clients(usize),
     Keys(usize),
     ValueBytes(usize),
-    Pause(usize),
+    ThinkTime(usize),
     /// How long a lock is held.
     Hold(usize),
     /// Of the plan's fault with this place.
@@ -35,20 +35,29 @@ impl Knob {
     /// All that a run has.
     pub(super) fn all(options: &Options) -> Vec<Self> {
         let groups = 0..options.load.groups.len();
-        let of_group = groups.flat_map(|group| {
+        let group_knobs = groups.flat_map(|group| {
             [
                 Self::Clients(group),
-                Self::Pause(group),
+                Self::ThinkTime(group),
                 Self::Keys(group),
                 Self::ValueBytes(group),
                 Self::Hold(group),
             ]
         });
         let faults = 0..options.plan.len();
-        let of_fault =
+        let fault_knobs =
             faults.flat_map(|fault| [Self::From(fault), Self::Until(fault), Self::Size(fault)]);
-        let own = [Self::Safety, Self::ElectionTicks, Self::Tick, Self::Delay];
-        own.into_iter().chain(of_group).chain(of_fault).collect()
+        let global_knobs = [
+            Self::Duration,
+            Self::ElectionTicks,
+            Self::Tick,
+            Self::Latency,
+        ];
+        global_knobs
+            .into_iter()
+            .chain(group_knobs)
+            .chain(fault_knobs)
+            .collect()
     }
 
     /// What it is; `None` where there is no number.
@@ -60,8 +69,8 @@ impl Knob {
         Some(match self {
             Self::Tick => options.tick.as_nanos() as u64,
             Self::ElectionTicks => u64::from(options.election_ticks),
-            Self::Delay => options.network.delay_ns,
-            Self::Safety => options.safety_ns,
+            Self::Latency => options.network.delay_ns,
+            Self::Duration => options.safety_ns,
             Self::Hold(group) => match &options.load.groups[group].work {
                 Work::Lock(session) | Work::Election(session) => session.hold_ns,
                 _ => return None,
@@ -69,7 +78,7 @@ impl Knob {
             Self::Clients(group) => options.load.groups[group].clients,
             Self::Keys(group) => options.load.groups[group].keys,
             Self::ValueBytes(group) => options.load.groups[group].value_bytes_max,
-            Self::Pause(group) => options.load.groups[group].think_ns,
+            Self::ThinkTime(group) => options.load.groups[group].think_ns,
             Self::From(fault) => return time(&options.plan[fault].from),
             Self::Until(fault) => return time(&options.plan[fault].until),
             Self::Size(fault) => match options.plan[fault].kind {
@@ -84,8 +93,8 @@ impl Knob {
         match self {
             Self::Tick => options.tick = Duration::from_nanos(number),
             Self::ElectionTicks => options.election_ticks = number as u32,
-            Self::Delay => options.network.delay_ns = number,
-            Self::Safety => options.safety_ns = number,
+            Self::Latency => options.network.delay_ns = number,
+            Self::Duration => options.safety_ns = number,
             Self::Hold(group) => match &mut options.load.groups[group].work {
                 Work::Lock(session) | Work::Election(session) => session.hold_ns = number,
                 _ => {}
@@ -93,7 +102,7 @@ impl Knob {
             Self::Clients(group) => options.load.groups[group].clients = number,
             Self::Keys(group) => options.load.groups[group].keys = number,
             Self::ValueBytes(group) => options.load.groups[group].value_bytes_max = number,
-            Self::Pause(group) => options.load.groups[group].think_ns = number,
+            Self::ThinkTime(group) => options.load.groups[group].think_ns = number,
             Self::From(fault) => options.plan[fault].from = Trigger::At(number),
             Self::Until(fault) => options.plan[fault].until = Trigger::At(number),
             Self::Size(fault) => match &mut options.plan[fault].kind {
@@ -107,31 +116,31 @@ impl Knob {
     }
 
     /// The least that makes sense.
-    pub(super) fn least(self) -> u64 {
+    pub(super) fn min(self) -> u64 {
         match self {
             Self::Tick => 10 * MILLISECOND,
             Self::ElectionTicks | Self::Size(_) => 2,
-            Self::Safety => SAFETY_NS_MIN,
+            Self::Duration => SAFETY_NS_MIN,
             Self::Clients(_) | Self::Keys(_) => 1,
             Self::ValueBytes(_) => 8,
-            Self::Pause(_) | Self::Hold(_) | Self::From(_) | Self::Until(_) | Self::Delay => {
+            Self::ThinkTime(_) | Self::Hold(_) | Self::From(_) | Self::Until(_) | Self::Latency => {
                 MILLISECOND
             }
         }
     }
 
     /// Numbers to try in its place, the boldest first.
-    pub(super) fn simpler(self, number: u64) -> Vec<u64> {
-        let least = self.least();
-        let mut simpler = vec![least, number / 8, number / 4, number / 2, number / 4 * 3];
-        if matches!(self, Self::Pause(_) | Self::Tick) {
+    pub(super) fn candidates(self, number: u64) -> Vec<u64> {
+        let min = self.min();
+        let mut candidates = vec![min, number / 8, number / 4, number / 2, number / 4 * 3];
+        if matches!(self, Self::ThinkTime(_) | Self::Tick) {
             // Less happens in the same time.
-            simpler.extend([number * 10, number * 4, number * 2]);
+            candidates.extend([number * 10, number * 4, number * 2]);
         }
         if number <= 20 {
-            simpler.push(number - 1); // Of few things one less is much.
+            candidates.push(number - 1); // Of few things one less is much.
         }
-        let simpler = simpler.into_iter().map(|it| match it {
+        let candidates = candidates.into_iter().map(|it| match it {
             // People write two digits at most,
             it if it == number => it,
             it => round(it, 2),
@@ -139,8 +148,8 @@ impl Knob {
         // unless that is too far away.
         let rounded = (1..=4).map(|digits| round(number, digits));
         let mut seen = Vec::new();
-        for it in simpler.chain(rounded) {
-            if it >= least && it != number && !seen.contains(&it) {
+        for it in candidates.chain(rounded) {
+            if it >= min && it != number && !seen.contains(&it) {
                 seen.push(it);
             }
         }
@@ -149,7 +158,7 @@ impl Knob {
 
     /// A number as people write it, and not less than makes sense.
     pub(super) fn round(self, number: u64) -> u64 {
-        round(number, 2).max(self.least())
+        round(number, 2).max(self.min())
     }
 }
 
@@ -165,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_become_round() {
+    fn rounding_keeps_significant_digits() {
         assert_eq!(round(1_234_567, 1), 1_000_000);
         assert_eq!(round(1_260_000, 2), 1_300_000);
         assert_eq!(round(7, 1), 7);
@@ -173,12 +182,12 @@ mod tests {
     }
 
     #[test]
-    fn what_is_tried_is_never_what_is_there_or_too_little() {
+    fn candidates_differ_from_the_value_and_respect_the_minimum() {
         for number in [1, 2, 3, 17, 1_234_567, 2_000_000_000] {
-            for knob in [Knob::Clients(0), Knob::Pause(0), Knob::Safety] {
-                let simpler = knob.simpler(number);
-                assert!(!simpler.contains(&number));
-                assert!(simpler.iter().all(|it| *it >= knob.least()));
+            for knob in [Knob::Clients(0), Knob::ThinkTime(0), Knob::Duration] {
+                let candidates = knob.candidates(number);
+                assert!(!candidates.contains(&number));
+                assert!(candidates.iter().all(|it| *it >= knob.min()));
             }
         }
     }

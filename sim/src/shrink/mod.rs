@@ -11,7 +11,8 @@
 
 mod knobs;
 mod passes;
-mod quicker;
+mod speedups;
+pub use crate::compat::shrink::*;
 #[cfg(test)]
 mod tests;
 
@@ -20,13 +21,13 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
-use crate::decisions::Chance;
-use crate::effort;
+use crate::budget;
+use crate::decisions::RandomSources;
 use crate::options::Case;
 use crate::run::{Failure, run_at_most};
 use crate::scenario;
 
-pub use passes::{make_sayable, without_faults};
+pub use passes::{normalize, without_faults};
 
 /// Events that may be spent on other seeds for each simpler case.
 const EVENTS_PER_CASE: u64 = 200_000;
@@ -36,13 +37,13 @@ const SEEDS_MAX: u64 = 64;
 /// So many times more are tried when nothing is found any more.
 const SEEDS_GROWTH: u64 = 4;
 /// Seeds that tell how often a case fails.
-const SEEDS_ASKED: u64 = 30;
+const SAMPLE_SEEDS: u64 = 30;
 /// The same, for a shorter run of the same case.
 const EVENTS_PER_SEARCH: u64 = 3_000_000;
 /// Seeds that are tried if a run does not fail again as a scenario has it.
-const SEEDS_AGAIN: u64 = 300;
+const REPRODUCTION_SEEDS: u64 = 300;
 /// A run in which less goes wrong may have so many times the events of the one that was found.
-const LONGER: u64 = 3;
+const FAULT_FREE_EVENTS_FACTOR: u64 = 3;
 /// Rounds over all passes, at most.
 const ROUNDS_MAX: usize = 12;
 
@@ -98,17 +99,17 @@ impl Failing {
     /// A run that fails, made so that a scenario can say it. What no run needs is gone then, which may move the rest: then
     /// another seed fails so. `None` if none does.
     pub fn find(mut case: Case, failure: &Failure) -> Option<Self> {
-        make_sayable(&mut case.options);
+        normalize(&mut case.options);
         [case.seed]
             .into_iter()
-            .chain(0..SEEDS_AGAIN)
+            .chain(0..REPRODUCTION_SEEDS)
             .find_map(|seed| {
                 case.seed = seed;
                 let trial = run_case(&case, u64::MAX);
-                let again = trial.failure.filter(|it| it.is_like(failure))?;
+                let recurred = trial.failure.filter(|it| it.is_equivalent(failure))?;
                 Some(Self {
                     case: case.clone(),
-                    failure: again,
+                    failure: recurred,
                     events: trial.events,
                     simulated_ns: trial.simulated_ns,
                 })
@@ -122,8 +123,8 @@ impl Failing {
 }
 
 fn text_bytes(case: &Case) -> usize {
-    let chance = match case.chance {
-        Chance::ALL => 120,
+    let penalty = match case.chance {
+        RandomSources::ALL => 120,
         _ => 0,
     };
     // No seed is simpler than another one.
@@ -131,7 +132,7 @@ fn text_bytes(case: &Case) -> usize {
         seed: 0,
         ..case.clone()
     };
-    scenario::write("", "", &seedless).len() + chance
+    scenario::write("", "", &seedless).len() + penalty
 }
 
 impl Shrinker<'_> {
@@ -139,7 +140,7 @@ impl Shrinker<'_> {
     pub fn shrink(&mut self, found: Failing) -> Failing {
         let search = Search {
             events_min: found.events,
-            end: effort::spent().saturating_add(self.events_max),
+            budget_end: budget::spent().saturating_add(self.events_max),
             shrinker: self,
         };
         search.run(found)
@@ -152,54 +153,56 @@ struct Search<'s, 'a> {
     /// The fewest events that a case had so far.
     events_min: u64,
     /// What the thread has spent when the search must end.
-    end: u64,
+    budget_end: u64,
 }
 
 impl Search<'_, '_> {
     fn run(mut self, found: Failing) -> Failing {
-        let mut best = self.undisturbed(found);
+        let mut best = self.try_without_faults(found);
         // Where many runs fail, few seeds find most, and what they find makes it cheap to try more.
-        let mut seeds_max = match self.seeds(&best) <= 2 * SEEDS_MIN {
+        let mut seeds_max = match self.seeds_per_candidate(&best) <= 2 * SEEDS_MIN {
             true => SEEDS_MIN,
             false => SEEDS_MAX,
         };
         for _ in 0..ROUNDS_MAX {
             let (events, bytes) = (best.events, best.text_bytes());
-            best = self.shorter(best, seeds_max);
+            best = self.try_other_seeds(best, seeds_max);
             for pass in passes::PASSES {
-                best = self.pass(best, *pass, seeds_max);
+                best = self.apply_pass(best, *pass, seeds_max);
             }
-            let is_done = best.events == events && best.text_bytes() == bytes;
-            if self.is_over() || is_done && seeds_max >= SEEDS_MAX {
+            let is_stuck = best.events == events && best.text_bytes() == bytes;
+            if self.should_stop() || is_stuck && seeds_max >= SEEDS_MAX {
                 break;
             }
-            if is_done {
+            if is_stuck {
                 seeds_max *= SEEDS_GROWTH;
             }
         }
-        self.shorter(best, SEEDS_MAX)
+        self.try_other_seeds(best, SEEDS_MAX)
     }
 
-    fn is_over(&self) -> bool {
-        effort::spent() >= self.end || (self.shrinker.is_stopped)()
+    fn should_stop(&self) -> bool {
+        budget::spent() >= self.budget_end || (self.shrinker.is_stopped)()
     }
 
     /// The same failure where nothing goes wrong, if there is one in a run that may be longer. This comes first: once a case
     /// is small, a fault may be the only way to it in so few events, although the failure does not need it.
-    fn undisturbed(&mut self, found: Failing) -> Failing {
-        let Some(calm) = passes::undisturbed(&found) else {
+    fn try_without_faults(&mut self, found: Failing) -> Failing {
+        let Some(fault_free) = passes::fault_free(&found) else {
             return found;
         };
-        let events_max = found.events * LONGER + 1_000;
-        let seeds = (EVENTS_PER_SEARCH / events_max).clamp(SEEDS_MIN, SEEDS_ASKED);
+        let events_max = found.events * FAULT_FREE_EVENTS_FACTOR + 1_000;
+        let seeds = (EVENTS_PER_SEARCH / events_max).clamp(SEEDS_MIN, SAMPLE_SEEDS);
         let failures = |case: &Case| {
-            let failures = map(self.shrinker.jobs, seeds, |seed| {
+            let failures = parallel_map(self.shrinker.jobs, seeds, |seed| {
                 let case = Case {
                     seed,
                     ..case.clone()
                 };
                 let trial = (self.shrinker.run)(&case, events_max);
-                let failure = trial.failure.filter(|it| it.is_like(&found.failure))?;
+                let failure = trial
+                    .failure
+                    .filter(|it| it.is_equivalent(&found.failure))?;
                 Some(Failing {
                     case,
                     failure,
@@ -209,12 +212,12 @@ impl Search<'_, '_> {
             });
             failures.into_iter().flatten().collect::<Vec<_>>()
         };
-        let calm = failures(&calm);
+        let fault_free = failures(&fault_free);
         // What has become rare is hard to make small.
-        if calm.is_empty() || calm.len() * 2 < failures(&found.case).len() {
+        if fault_free.is_empty() || fault_free.len() * 2 < failures(&found.case).len() {
             return found;
         }
-        let shortest = calm.into_iter().min_by_key(|it| it.events);
+        let shortest = fault_free.into_iter().min_by_key(|it| it.events);
         let shortest = shortest.expect("there is one");
         self.events_min = shortest.events;
         (self.shrinker.tell)(&shortest);
@@ -222,44 +225,46 @@ impl Search<'_, '_> {
     }
 
     /// The smallest case to which proposals of one kind lead.
-    fn pass(&mut self, mut best: Failing, pass: passes::Pass, seeds_max: u64) -> Failing {
-        if self.is_over() {
+    fn apply_pass(&mut self, mut best: Failing, pass: passes::Pass, seeds_max: u64) -> Failing {
+        if self.should_stop() {
             return best;
         }
         let seeds = match seeds_max {
             SEEDS_MIN => SEEDS_MIN,
-            more => self.seeds(&best).min(more),
+            more => self.seeds_per_candidate(&best).min(more),
         };
         let mut next = 0;
         loop {
-            let mut proposed = pass(&best);
+            let mut candidates = pass(&best);
             // After a proposal that was taken come those that have not been tried for longest.
-            let first = next % proposed.len().max(1);
-            proposed.rotate_left(first);
-            let Some((place, smaller)) = self.step(&best, self.events_min, &proposed, seeds) else {
+            let first = next % candidates.len().max(1);
+            candidates.rotate_left(first);
+            let Some((index, smaller)) =
+                self.try_candidates(&best, self.events_min, &candidates, seeds)
+            else {
                 return best;
             };
-            next = first + place;
-            best = self.take(smaller);
+            next = first + index;
+            best = self.accept(smaller);
         }
     }
 
-    fn take(&mut self, smaller: Failing) -> Failing {
+    fn accept(&mut self, smaller: Failing) -> Failing {
         self.events_min = smaller.events.min(self.events_min);
         (self.shrinker.tell)(&smaller);
         smaller
     }
 
     /// With how many seeds a simpler case is tried: the fewer runs fail, the more.
-    fn seeds(&self, best: &Failing) -> u64 {
-        let seeds = (EVENTS_PER_CASE / best.events.max(1)).clamp(SEEDS_MIN, SEEDS_ASKED);
-        let failed = map(self.shrinker.jobs, seeds, |seed| {
+    fn seeds_per_candidate(&self, best: &Failing) -> u64 {
+        let seeds = (EVENTS_PER_CASE / best.events.max(1)).clamp(SEEDS_MIN, SAMPLE_SEEDS);
+        let failed = parallel_map(self.shrinker.jobs, seeds, |seed| {
             let case = Case {
                 seed,
                 ..best.case.clone()
             };
             let failure = (self.shrinker.run)(&case, best.events * 2).failure;
-            failure.is_some_and(|it| it.is_like(&best.failure))
+            failure.is_some_and(|it| it.is_equivalent(&best.failure))
         });
         let failed = failed.into_iter().filter(|failed| *failed).count() as u64;
         let seeds_max = EVENTS_PER_CASE / self.events_min.max(1);
@@ -267,46 +272,46 @@ impl Search<'_, '_> {
     }
 
     /// Nearly the same case with another seed, if one fails much sooner.
-    fn shorter(&mut self, mut best: Failing, seeds_max: u64) -> Failing {
+    fn try_other_seeds(&mut self, mut best: Failing, seeds_max: u64) -> Failing {
         let events_max = EVENTS_PER_SEARCH * seeds_max / SEEDS_MAX;
         let seeds = |events: u64| (events_max / events.max(1)).clamp(20, 400);
-        while let Some((_, smaller)) = self.step(
+        while let Some((_, smaller)) = self.try_candidates(
             &best,
             self.events_min * 3 / 4,
-            &passes::boldest(&best),
+            &passes::aggressive_candidates(&best),
             seeds(self.events_min),
         ) {
-            best = self.take(smaller);
+            best = self.accept(smaller);
         }
         best
     }
 
     /// The first of these cases that fails in the same way and is simpler, with its own seed or another one; and its place.
-    fn step(
+    fn try_candidates(
         &self,
         best: &Failing,
         events_min: u64,
-        proposed: &[Case],
+        candidates: &[Case],
         seeds: u64,
     ) -> Option<(usize, Failing)> {
         let bytes = best.text_bytes();
-        let events_max = |simpler: &Case| match text_bytes(simpler).cmp(&bytes) {
+        let events_max = |candidate: &Case| match text_bytes(candidate).cmp(&bytes) {
             Less => events_min + events_min / 8 + 20,
             Equal => events_min.saturating_sub(1),
             Greater => events_min.saturating_sub(events_min / 16 + 1),
         };
-        let events_max: Vec<_> = proposed.iter().map(events_max).collect();
+        let events_max: Vec<_> = candidates.iter().map(events_max).collect();
         let others = (0..seeds).filter(|seed| *seed != best.case.seed);
         let seeds: Vec<_> = [best.case.seed].into_iter().chain(others).collect();
-        let found = self.first(proposed.len() * seeds.len(), |number| {
-            let place = number / seeds.len();
-            let (simpler, events_max) = (&proposed[place], events_max[place]);
+        let found = self.find_first(candidates.len() * seeds.len(), |number| {
+            let index = number / seeds.len();
+            let (candidate, events_max) = (&candidates[index], events_max[index]);
             let case = Case {
                 seed: seeds[number % seeds.len()],
-                ..simpler.clone()
+                ..candidate.clone()
             };
             let trial = (self.shrinker.run)(&case, events_max + 1);
-            let failure = trial.failure.filter(|it| it.is_like(&best.failure))?;
+            let failure = trial.failure.filter(|it| it.is_equivalent(&best.failure))?;
             (trial.events <= events_max).then_some(Failing {
                 case,
                 failure,
@@ -318,12 +323,12 @@ impl Search<'_, '_> {
     }
 
     /// The first number below `end` for which something is found before the search is over. Later ones are not waited for.
-    fn first<T: Send>(
+    fn find_first<T: Send>(
         &self,
         end: usize,
         find: impl Fn(usize) -> Option<T> + Sync,
     ) -> Option<(usize, T)> {
-        let left = self.end.saturating_sub(effort::spent());
+        let remaining = self.budget_end.saturating_sub(budget::spent());
         let (next, first, spent) = (
             AtomicUsize::new(0),
             AtomicUsize::new(end),
@@ -332,18 +337,19 @@ impl Search<'_, '_> {
         let tried = Mutex::new(BTreeMap::new());
         let work = || loop {
             // All before the next number are tried in any case, so what they have taken already counts.
-            let is_over = spent.load(Ordering::Acquire) >= left || (self.shrinker.is_stopped)();
+            let should_stop =
+                spent.load(Ordering::Acquire) >= remaining || (self.shrinker.is_stopped)();
             let number = next.fetch_add(1, Ordering::Relaxed);
-            if is_over || number >= first.load(Ordering::Relaxed) {
+            if should_stop || number >= first.load(Ordering::Relaxed) {
                 break;
             }
-            let (found, took) = effort::apart(|| find(number));
-            spent.fetch_add(took, Ordering::Release);
+            let (found, cost) = budget::measure(|| find(number));
+            spent.fetch_add(cost, Ordering::Release);
             if found.is_some() {
                 first.fetch_min(number, Ordering::Relaxed);
             }
             let mut tried = tried.lock().expect("nobody panics with it");
-            tried.insert(number, (found, took));
+            tried.insert(number, (found, cost));
         };
         if self.shrinker.jobs <= 1 {
             work();
@@ -356,11 +362,11 @@ impl Search<'_, '_> {
         }
         // One thread alone would have come so far.
         let tried = tried.into_inner().expect("nobody panics with it");
-        for (number, (found, took)) in tried {
-            if effort::spent() >= self.end {
+        for (number, (found, cost)) in tried {
+            if budget::spent() >= self.budget_end {
                 break;
             }
-            effort::add(took);
+            budget::add(cost);
             if let Some(it) = found {
                 return Some((number, it));
             }
@@ -370,12 +376,12 @@ impl Search<'_, '_> {
 }
 
 /// Does something with each number below `end`, on several threads, and returns what came of it in order.
-pub fn map<T: Send>(jobs: usize, end: u64, make: impl Fn(u64) -> T + Sync) -> Vec<T> {
+pub fn parallel_map<T: Send>(jobs: usize, end: u64, work: impl Fn(u64) -> T + Sync) -> Vec<T> {
     if jobs <= 1 {
-        return (0..end).map(make).collect();
+        return (0..end).map(work).collect();
     }
     let (next, spent) = (AtomicU64::new(0), AtomicU64::new(0));
-    let made = Mutex::new(BTreeMap::new());
+    let results = Mutex::new(BTreeMap::new());
     std::thread::scope(|scope| {
         for _ in 0..jobs {
             scope.spawn(|| {
@@ -384,16 +390,17 @@ pub fn map<T: Send>(jobs: usize, end: u64, make: impl Fn(u64) -> T + Sync) -> Ve
                     if number >= end {
                         break;
                     }
-                    let (it, took) = effort::apart(|| make(number));
-                    spent.fetch_add(took, Ordering::Relaxed);
-                    made.lock()
+                    let (it, cost) = budget::measure(|| work(number));
+                    spent.fetch_add(cost, Ordering::Relaxed);
+                    results
+                        .lock()
                         .expect("nobody panics with it")
                         .insert(number, it);
                 }
             });
         }
     });
-    effort::add(spent.into_inner());
-    let made = made.into_inner().expect("nobody panics with it");
-    made.into_values().collect()
+    budget::add(spent.into_inner());
+    let results = results.into_inner().expect("nobody panics with it");
+    results.into_values().collect()
 }

@@ -1,11 +1,11 @@
 //! What simpler cases there are than one that fails, the boldest first.
 
 use super::knobs::Knob;
-use super::{Failing, quicker};
-use crate::decisions::{CHANCES, Chance};
+use super::{Failing, speedups};
+use crate::decisions::{RandomSources, SOURCES};
 use crate::load::{Group, SessionWork, Target as Asked, Work};
 use crate::options::{Case, Options};
-use crate::plan::{Comparison, Fault, Kind, Shape, Subject, Target, Trigger, Way};
+use crate::plan::{Comparison, Direction, Fault, Kind, Shape, Subject, Target, Trigger};
 use crate::scenario::plain;
 
 /// No scenario is over sooner.
@@ -17,31 +17,31 @@ pub(super) type Pass = fn(&Failing) -> Vec<Case>;
 /// All passes, in the order in which they are made: what is cheap and takes much away comes first.
 pub(super) const PASSES: &[Pass] = &[
     fewer_faults,
-    calmer_world,
+    default_settings,
     fewer_groups,
-    quicker::full_sooner,
-    quicker::without_the_end,
-    quicker::everything_sooner,
-    quicker::without_the_beginning,
+    speedups::fill_storage_sooner,
+    speedups::extend_workload,
+    speedups::scale_times_down,
+    speedups::shift_faults_earlier,
     fewer_members,
-    less_chance,
+    fewer_random_sources,
     simpler_work,
     simpler_faults,
-    quicker::the_same_by_fewer,
+    speedups::merge_clients_and_ticks,
     smaller_numbers,
 ];
 
 /// Takes out what no scenario can say and no run needs.
-pub fn make_sayable(options: &mut Options) {
+pub fn normalize(options: &mut Options) {
     options.crash_point = None;
     options.safety_ns = options.safety_ns.max(SAFETY_NS_MIN);
     for group in &mut options.load.groups {
         if let Work::Lease(session) = &mut group.work {
-            session.hold_ns = SessionWork::USUAL.hold_ns; // There is nothing to hold.
+            session.hold_ns = SessionWork::DEFAULT.hold_ns; // There is nothing to hold.
         }
     }
     let (members, safety_ns) = (options.members, options.safety_ns);
-    let can_be = |fault: &Fault| {
+    let is_valid = |fault: &Fault| {
         let shape = match fault.kind {
             Kind::Partition(shape, _) | Kind::Flap(shape, ..) => shape,
             _ => Shape::Isolate,
@@ -54,13 +54,13 @@ pub fn make_sayable(options: &mut Options) {
         let is_late = matches!(fault.from, Trigger::At(at_ns) if at_ns >= safety_ns);
         fits && !is_late
     };
-    let keeps: Vec<_> = options.plan.iter().map(can_be).collect();
-    options.plan = without_faults(&options.plan, |place| !keeps[place]);
+    let keeps: Vec<_> = options.plan.iter().map(is_valid).collect();
+    options.plan = without_faults(&options.plan, |index| !keeps[index]);
     for fault in &mut options.plan {
-        if fault.kind.row().hits_all {
+        if fault.kind.spec().targets_all {
             fault.target = Target::Any;
         }
-        if !fault.kind.row().length.is_said() {
+        if !fault.kind.spec().duration.is_configurable() {
             fault.until = Trigger::At(0);
         } else if fault.until == Trigger::At(0) {
             fault.until = Trigger::At(1);
@@ -73,50 +73,54 @@ pub fn make_sayable(options: &mut Options) {
 
 /// The plan without some faults. A member that was to be hit like one of them is hit as it was to be; what waits for
 /// one is gone, too.
-pub fn without_faults(plan: &[Fault], is_out: impl Fn(usize) -> bool) -> Vec<Fault> {
-    let mut left: Vec<Fault> = Vec::new();
+pub fn without_faults(plan: &[Fault], is_removed: impl Fn(usize) -> bool) -> Vec<Fault> {
+    let mut kept: Vec<Fault> = Vec::new();
     // Where each fault is now.
-    let mut places: Vec<Option<usize>> = Vec::new();
-    for (place, fault) in plan.iter().enumerate() {
-        places.push((!is_out(place)).then_some(left.len()));
-        if is_out(place) {
+    let mut indexes: Vec<Option<usize>> = Vec::new();
+    for (index, fault) in plan.iter().enumerate() {
+        indexes.push((!is_removed(index)).then_some(kept.len()));
+        if is_removed(index) {
             continue;
         }
         let mut fault = fault.clone();
         while let Target::SameAs(other) = fault.target {
-            if let Some(Some(now)) = places.get(other) {
-                fault.target = Target::SameAs(*now);
+            if let Some(Some(new_index)) = indexes.get(other) {
+                fault.target = Target::SameAs(*new_index);
                 break;
             }
             fault.target = plan[other].target.clone();
         }
         if let Target::NotSameAs(other) = fault.target {
-            fault.target = places[other].map_or(Target::Any, Target::NotSameAs);
+            fault.target = indexes[other].map_or(Target::Any, Target::NotSameAs);
         }
-        let waits = [&mut fault.from, &mut fault.until];
-        if waits
+        let triggers = [&mut fault.from, &mut fault.until];
+        if triggers
             .into_iter()
-            .all(|trigger| place_again(trigger, &places))
+            .all(|trigger| remap_trigger(trigger, &indexes))
         {
-            left.push(fault);
+            kept.push(fault);
         } else {
-            places[place] = None;
+            indexes[index] = None;
         }
     }
-    left
+    kept
 }
 
 /// Lets a condition speak of faults where they are now. `false` if one of them is gone.
-fn place_again(trigger: &mut Trigger, places: &[Option<usize>]) -> bool {
+fn remap_trigger(trigger: &mut Trigger, indexes: &[Option<usize>]) -> bool {
     let Trigger::When { predicate, .. } = trigger else {
         return true;
     };
     let terms = predicate.comparisons.iter_mut();
-    let mut terms = terms.flat_map(|Comparison { left, right, .. }| [left, right]);
+    let mut terms = terms.flat_map(
+        |Comparison {
+             left: kept, right, ..
+         }| [kept, right],
+    );
     terms.all(|term| match &mut term.shown {
-        Some((Subject::TargetOf(fault), _)) => match places[*fault] {
-            Some(now) => {
-                *fault = now;
+        Some((Subject::TargetOf(fault), _)) => match indexes[*fault] {
+            Some(new_index) => {
+                *fault = new_index;
                 true
             }
             None => false,
@@ -126,205 +130,211 @@ fn place_again(trigger: &mut Trigger, places: &[Option<usize>]) -> bool {
 }
 
 /// Lists of places to take out: all, halves, quarters, and so on to single ones.
-fn parts(count: usize) -> Vec<std::ops::Range<usize>> {
-    let mut parts = Vec::new();
+fn chunks(count: usize) -> Vec<std::ops::Range<usize>> {
+    let mut chunks = Vec::new();
     let mut size = count;
     while size > 0 {
         let starts = (0..count).step_by(size);
-        parts.extend(starts.map(|start| start..(start + size).min(count)));
+        chunks.extend(starts.map(|start| start..(start + size).min(count)));
         size = if size == 1 { 0 } else { size.div_ceil(2) };
     }
-    parts
+    chunks
 }
 
 /// The case with something done to its options, if that can be said and is something else.
-pub(super) fn changed(failing: &Failing, change: impl FnOnce(&mut Options)) -> Option<Case> {
+pub(super) fn candidate(failing: &Failing, change: impl FnOnce(&mut Options)) -> Option<Case> {
     let mut case = failing.case.clone();
     change(&mut case.options);
-    make_sayable(&mut case.options);
+    normalize(&mut case.options);
     (case != failing.case).then_some(case)
 }
 
 fn fewer_faults(failing: &Failing) -> Vec<Case> {
     let plan = &failing.case.options.plan;
-    let without = |is_out: &dyn Fn(usize) -> bool| {
-        changed(failing, |options| {
-            options.plan = without_faults(&options.plan, is_out);
+    let without = |is_removed: &dyn Fn(usize) -> bool| {
+        candidate(failing, |options| {
+            options.plan = without_faults(&options.plan, is_removed);
         })
     };
     let end_ns = failing.simulated_ns;
     // What begins after the end has done nothing.
-    let is_late = |place: usize| matches!(plan[place].from, Trigger::At(at_ns) if at_ns > end_ns);
+    let is_late = |index: usize| matches!(plan[index].from, Trigger::At(at_ns) if at_ns > end_ns);
     let all = without(&|_| true);
-    let parts = parts(plan.len()).into_iter().skip(1);
-    let parts = parts.filter_map(|part| without(&|place| part.contains(&place)));
+    let chunks = chunks(plan.len()).into_iter().skip(1);
+    let chunks = chunks.filter_map(|chunk| without(&|index| chunk.contains(&index)));
     all.into_iter()
         .chain(without(&is_late))
-        .chain(parts)
+        .chain(chunks)
         .collect()
 }
 
 /// The same run, without any fault, and with those of one kind alone: where a failure is rare, a shorter run is found among many seeds.
-pub(super) fn boldest(failing: &Failing) -> Vec<Case> {
+pub(super) fn aggressive_candidates(failing: &Failing) -> Vec<Case> {
     let plan = &failing.case.options.plan;
     let mut kinds: Vec<_> = plan.iter().map(|fault| fault.kind.name()).collect();
     kinds.sort_unstable();
     kinds.dedup();
     let only = kinds.into_iter().filter_map(|kind| {
-        changed(failing, |options| {
-            options.plan = without_faults(&options.plan, |place| plan[place].kind.name() != kind);
+        candidate(failing, |options| {
+            options.plan = without_faults(&options.plan, |index| plan[index].kind.name() != kind);
         })
     });
-    let none = changed(failing, |options| options.plan.clear());
+    let none = candidate(failing, |options| options.plan.clear());
     let all = [failing.case.clone()].into_iter();
     all.chain(none).chain(only).collect()
 }
 
 /// The same load and the same settings where nothing goes wrong.
-pub(super) fn undisturbed(failing: &Failing) -> Option<Case> {
-    let plain = plain();
-    changed(failing, |options| {
+pub(super) fn fault_free(failing: &Failing) -> Option<Case> {
+    let defaults = plain();
+    candidate(failing, |options| {
         options.plan.clear();
-        options.final_power_loss = plain.final_power_loss;
-        options.core_first = plain.core_first;
-        options.clocks = plain.clocks;
-        options.network = plain.network;
-        options.disk = plain.disk;
+        options.final_power_loss = defaults.final_power_loss;
+        options.core_first = defaults.core_first;
+        options.clocks = defaults.clocks;
+        options.network = defaults.network;
+        options.disk = defaults.disk;
     })
 }
 
 /// One setting as in a world in which nothing goes wrong by itself.
-type Calm = fn(&mut Options, &Options);
+type ResetSetting = fn(&mut Options, &Options);
 
-const CALM: &[Calm] = &[
-    |options, plain| options.quota_room_bytes = plain.quota_room_bytes,
-    |options, plain| options.comparisons.at_start = plain.comparisons.at_start,
-    |options, plain| options.comparisons.everything = plain.comparisons.everything,
-    |options, plain| options.comparisons.compactions = plain.comparisons.compactions,
-    |options, plain| options.final_power_loss = plain.final_power_loss,
-    |options, plain| options.core_first = plain.core_first,
-    |options, plain| options.pre_vote = plain.pre_vote,
-    |options, plain| options.clocks = plain.clocks,
-    |options, plain| options.network.loss_ppm = plain.network.loss_ppm,
-    |options, plain| options.network.repeat_ppm = plain.network.repeat_ppm,
-    |options, plain| options.network.overtake_ppm = plain.network.overtake_ppm,
-    |options, plain| options.network.hold = plain.network.hold,
-    |options, plain| options.network.bandwidth = plain.network.bandwidth,
-    |options, plain| options.network.queue_max = plain.network.queue_max,
-    |options, plain| options.network.delay_ns = plain.network.delay_ns,
-    |options, plain| options.disk.stall_ppm = plain.disk.stall_ppm,
-    |options, plain| options.disk.torn_ppm = plain.disk.torn_ppm,
-    |options, plain| options.disk.write_ns = plain.disk.write_ns,
-    |options, plain| options.disk.sync_ns = plain.disk.sync_ns,
-    |options, plain| options.restart_ns = plain.restart_ns,
-    |options, plain| options.storage.turn_ns = plain.storage.turn_ns,
-    |options, plain| options.storage.prepares_segments = plain.storage.prepares_segments,
-    |options, plain| options.storage.segment_bytes = plain.storage.segment_bytes,
-    |options, plain| options.storage.append_bytes_max = plain.storage.append_bytes_max,
-    |options, plain| {
-        options.storage.log_bytes_in_memory_max = plain.storage.log_bytes_in_memory_max;
+const RESETS: &[ResetSetting] = &[
+    |options, defaults| options.quota_room_bytes = defaults.quota_room_bytes,
+    |options, defaults| options.comparisons.at_start = defaults.comparisons.at_start,
+    |options, defaults| options.comparisons.everything = defaults.comparisons.everything,
+    |options, defaults| options.comparisons.compactions = defaults.comparisons.compactions,
+    |options, defaults| options.final_power_loss = defaults.final_power_loss,
+    |options, defaults| options.core_first = defaults.core_first,
+    |options, defaults| options.pre_vote = defaults.pre_vote,
+    |options, defaults| options.clocks = defaults.clocks,
+    |options, defaults| options.network.loss_ppm = defaults.network.loss_ppm,
+    |options, defaults| options.network.repeat_ppm = defaults.network.repeat_ppm,
+    |options, defaults| options.network.overtake_ppm = defaults.network.overtake_ppm,
+    |options, defaults| options.network.hold = defaults.network.hold,
+    |options, defaults| options.network.bandwidth = defaults.network.bandwidth,
+    |options, defaults| options.network.queue_max = defaults.network.queue_max,
+    |options, defaults| options.network.delay_ns = defaults.network.delay_ns,
+    |options, defaults| options.disk.stall_ppm = defaults.disk.stall_ppm,
+    |options, defaults| options.disk.torn_ppm = defaults.disk.torn_ppm,
+    |options, defaults| options.disk.write_ns = defaults.disk.write_ns,
+    |options, defaults| options.disk.sync_ns = defaults.disk.sync_ns,
+    |options, defaults| options.restart_ns = defaults.restart_ns,
+    |options, defaults| options.storage.turn_ns = defaults.storage.turn_ns,
+    |options, defaults| options.storage.prepares_segments = defaults.storage.prepares_segments,
+    |options, defaults| options.storage.segment_bytes = defaults.storage.segment_bytes,
+    |options, defaults| options.storage.append_bytes_max = defaults.storage.append_bytes_max,
+    |options, defaults| {
+        options.storage.log_bytes_in_memory_max = defaults.storage.log_bytes_in_memory_max;
     },
-    |options, plain| options.storage.checkpoint_bytes_min = plain.storage.checkpoint_bytes_min,
-    |options, plain| options.load.watch_response_bytes_max = plain.load.watch_response_bytes_max,
-    |options, plain| {
-        options.tick = plain.tick;
-        options.election_ticks = plain.election_ticks;
-        options.request_timeout = plain.request_timeout;
+    |options, defaults| {
+        options.storage.checkpoint_bytes_min = defaults.storage.checkpoint_bytes_min
+    },
+    |options, defaults| {
+        options.load.watch_response_bytes_max = defaults.load.watch_response_bytes_max
+    },
+    |options, defaults| {
+        options.tick = defaults.tick;
+        options.election_ticks = defaults.election_ticks;
+        options.request_timeout = defaults.request_timeout;
     },
 ];
 
-fn calmer_world(failing: &Failing) -> Vec<Case> {
-    let plain = plain();
-    let parts = parts(CALM.len()).into_iter().filter_map(|part| {
-        changed(failing, |options| {
-            for set in &CALM[part] {
-                set(options, &plain);
+fn default_settings(failing: &Failing) -> Vec<Case> {
+    let defaults = plain();
+    let chunks = chunks(RESETS.len()).into_iter().filter_map(|chunk| {
+        candidate(failing, |options| {
+            for set in &RESETS[chunk] {
+                set(options, &defaults);
             }
         })
     });
-    parts.collect()
+    chunks.collect()
 }
 
-fn less_chance(failing: &Failing) -> Vec<Case> {
+fn fewer_random_sources(failing: &Failing) -> Vec<Case> {
     let before = failing.case.chance;
-    let parts = parts(CHANCES.len()).into_iter().filter_map(|part| {
-        let names = CHANCES[part].iter().map(|(name, _)| *name);
-        let chance = names.fold(before, Chance::without);
+    let chunks = chunks(SOURCES.len()).into_iter().filter_map(|chunk| {
+        let names = SOURCES[chunk].iter().map(|(name, _)| *name);
+        let chance = names.fold(before, RandomSources::without);
         (chance != before).then(|| Case {
             chance,
             ..failing.case.clone()
         })
     });
-    parts.collect()
+    chunks.collect()
 }
 
 fn fewer_groups(failing: &Failing) -> Vec<Case> {
     let count = failing.case.options.load.groups.len();
     // Only one of them, then all but a part.
     let alone = (0..count).filter_map(|group| {
-        changed(failing, |options| {
+        candidate(failing, |options| {
             options.load.groups = vec![options.load.groups[group].clone()];
         })
     });
-    let parts = parts(count).into_iter().skip(1).filter_map(|part| {
-        changed(failing, |options| {
-            options.load.groups.drain(part);
+    let chunks = chunks(count).into_iter().skip(1).filter_map(|chunk| {
+        candidate(failing, |options| {
+            options.load.groups.drain(chunk);
         })
     });
-    alone.chain(parts).collect()
+    alone.chain(chunks).collect()
 }
 
 fn fewer_members(failing: &Failing) -> Vec<Case> {
     let members = failing.case.options.members;
     let fewer =
-        (1..members).filter_map(|fewer| changed(failing, |options| options.members = fewer));
+        (1..members).filter_map(|fewer| candidate(failing, |options| options.members = fewer));
     fewer.collect()
 }
 
 /// Work of one kind instead of a mixture, at any member.
 fn simpler_work(failing: &Failing) -> Vec<Case> {
     let mut simpler = Vec::new();
-    for (place, group) in failing.case.options.load.groups.iter().enumerate() {
+    for (index, group) in failing.case.options.load.groups.iter().enumerate() {
         let is_mixture = matches!(group.work, Work::Mixed { .. } | Work::Txn | Work::Register);
-        let plain = [
+        let single_kinds = [
             Work::Put,
             Work::Get { is_local: false },
             Work::Delete,
             Work::Txn,
         ];
-        for work in plain
+        for work in single_kinds
             .into_iter()
             .filter(|it| is_mixture && *it != group.work)
         {
-            simpler.extend(changed(failing, |options| {
-                options.load.groups[place].work = work;
+            simpler.extend(candidate(failing, |options| {
+                options.load.groups[index].work = work;
             }));
         }
-        simpler.extend(changed(failing, |options| {
-            let group = &mut options.load.groups[place];
-            let usual = Work::named(group.work.name()).map(Group::of);
-            group.work = usual.expect("every kind has a name").work;
+        simpler.extend(candidate(failing, |options| {
+            let group = &mut options.load.groups[index];
+            let default = Work::named(group.work.name()).map(Group::of);
+            group.work = default.expect("every kind has a name").work;
         }));
-        simpler.extend(changed(failing, |options| {
-            options.load.groups[place].target = Asked::Any;
+        simpler.extend(candidate(failing, |options| {
+            options.load.groups[index].target = Asked::Any;
         }));
-        simpler.extend(changed(failing, |options| {
-            let group = &mut options.load.groups[place];
-            let usual = Group::of(group.work.clone());
-            (group.keys, group.value_bytes_max) = (usual.keys, usual.value_bytes_max);
+        simpler.extend(candidate(failing, |options| {
+            let group = &mut options.load.groups[index];
+            let default = Group::of(group.work.clone());
+            (group.keys, group.value_bytes_max) = (default.keys, default.value_bytes_max);
         }));
     }
     simpler
 }
 
 /// A fault that does less.
-fn milder(kind: &Kind) -> Vec<Kind> {
+fn milder_faults(kind: &Kind) -> Vec<Kind> {
     match kind {
         Kind::PowerLossAll => vec![Kind::Crash, Kind::PowerLoss],
         Kind::PowerLoss | Kind::RollingRestart | Kind::Fuse(_) => vec![Kind::Crash],
         Kind::Suspend => vec![Kind::Pause],
-        Kind::Partition(Shape::Isolate, Way::Both) => vec![],
-        Kind::Flap(..) | Kind::Partition(..) => vec![Kind::Partition(Shape::Isolate, Way::Both)],
+        Kind::Partition(Shape::Isolate, Direction::Both) => vec![],
+        Kind::Flap(..) | Kind::Partition(..) => {
+            vec![Kind::Partition(Shape::Isolate, Direction::Both)]
+        }
         _ => vec![],
     }
 }
@@ -332,15 +342,15 @@ fn milder(kind: &Kind) -> Vec<Kind> {
 fn simpler_faults(failing: &Failing) -> Vec<Case> {
     let options = &failing.case.options;
     let mut simpler = Vec::new();
-    for (place, fault) in options.plan.iter().enumerate() {
-        for kind in milder(&fault.kind) {
-            simpler.extend(changed(failing, |options| {
-                options.plan[place].kind = kind;
+    for (index, fault) in options.plan.iter().enumerate() {
+        for kind in milder_faults(&fault.kind) {
+            simpler.extend(candidate(failing, |options| {
+                options.plan[index].kind = kind;
             }));
         }
         if fault.target != Target::Any {
-            simpler.extend(changed(failing, |options| {
-                options.plan[place].target = Target::Any;
+            simpler.extend(candidate(failing, |options| {
+                options.plan[index].target = Target::Any;
             }));
         }
     }
@@ -354,9 +364,9 @@ fn smaller_numbers(failing: &Failing) -> Vec<Case> {
         for number in knob
             .get(options)
             .into_iter()
-            .flat_map(|it| knob.simpler(it))
+            .flat_map(|it| knob.candidates(it))
         {
-            smaller.extend(changed(failing, |options| knob.set(options, number)));
+            smaller.extend(candidate(failing, |options| knob.set(options, number)));
         }
     }
     smaller

@@ -7,25 +7,25 @@ use crate::plan::{Fault, Kind, Target, Trigger};
 
 /// A case of a seed that has all these faults, and how it fails.
 fn failing(seed: u64) -> Failing {
-    let mut options = Options::draw(seed);
+    let mut options = Options::sample(seed);
     options.members = 5;
     let is_needed = |fault: &Fault| matches!(fault.kind, Kind::Crash | Kind::Transfer);
     options.plan.retain(|fault| !is_needed(fault));
-    for (place, kind) in [Kind::Crash, Kind::Transfer, Kind::Reset]
+    for (index, kind) in [Kind::Crash, Kind::Transfer, Kind::Reset]
         .into_iter()
         .enumerate()
     {
         options.plan.push(Fault {
-            name: format!("added-{place}"),
+            name: format!("added-{index}"),
             kind,
             target: Target::Leader,
-            from: Trigger::At(100_000_000 * (place as u64 + 1)),
+            from: Trigger::At(100_000_000 * (index as u64 + 1)),
             until: Trigger::At(50_000_000),
         });
     }
-    make_sayable(&mut options);
+    normalize(&mut options);
     let case = Case::new(seed, options);
-    let trial = artificial(&case, u64::MAX);
+    let trial = fake_run(&case, u64::MAX);
     Failing {
         case,
         failure: trial.failure.expect("it has everything that is needed"),
@@ -35,10 +35,11 @@ fn failing(seed: u64) -> Failing {
 }
 
 /// Fails with a transfer after a crash, two clients and three members; each thing in a run costs an event.
-fn artificial(case: &Case, events_max: u64) -> Trial {
+fn fake_run(case: &Case, events_max: u64) -> Trial {
     let options = &case.options;
-    let place = |kind: &Kind| options.plan.iter().position(|fault| fault.kind == *kind);
-    let in_order = place(&Kind::Crash) < place(&Kind::Transfer) && place(&Kind::Crash).is_some();
+    let position = |kind: &Kind| options.plan.iter().position(|fault| fault.kind == *kind);
+    let in_order =
+        position(&Kind::Crash) < position(&Kind::Transfer) && position(&Kind::Crash).is_some();
     let clients: u64 = options.load.groups.iter().map(|group| group.clients).sum();
     let events = 100 * options.plan.len() as u64 + 10 * clients + options.members;
     let fails = in_order && clients >= 2 && options.members >= 3 && events <= events_max;
@@ -54,7 +55,7 @@ fn artificial(case: &Case, events_max: u64) -> Trial {
 
 fn shrink(jobs: usize, failing: Failing) -> Failing {
     let mut shrinker = Shrinker {
-        run: &artificial,
+        run: &fake_run,
         jobs,
         events_max: u64::MAX,
         is_stopped: &|| false,
@@ -64,7 +65,7 @@ fn shrink(jobs: usize, failing: Failing) -> Failing {
 }
 
 #[test]
-fn only_what_the_failure_needs_is_left_whatever_there_was() {
+fn shrinking_keeps_only_what_the_failure_requires() {
     for seed in 0..10 {
         let small = shrink(1, failing(seed));
         let options = &small.case.options;
@@ -79,7 +80,7 @@ fn only_what_the_failure_needs_is_left_whatever_there_was() {
 }
 
 #[test]
-fn the_number_of_threads_changes_nothing() {
+fn result_is_independent_of_thread_count() {
     let text = |jobs| {
         let small = shrink(jobs, failing(3));
         scenario::write("x", "", &small.case)
@@ -90,11 +91,11 @@ fn the_number_of_threads_changes_nothing() {
 /// Shrinks with a limit, on a machine of which each event takes so much work.
 fn shrink_within(events_max: u64, work: u64, jobs: usize) -> String {
     let run = |case: &Case, events_max: u64| {
-        let trial = artificial(case, events_max);
+        let trial = fake_run(case, events_max);
         let spun =
             (0..trial.events * work).fold(case.seed, |sum, it| std::hint::black_box(sum ^ it));
         std::hint::black_box(spun);
-        effort::on_run(trial.events);
+        budget::on_run(trial.events);
         trial
     };
     let mut shrinker = Shrinker {
@@ -108,27 +109,27 @@ fn shrink_within(events_max: u64, work: u64, jobs: usize) -> String {
 }
 
 #[test]
-fn a_slow_machine_finds_the_same_within_the_limit() {
-    let before = effort::spent();
-    let whole = shrink_within(u64::MAX, 0, 1);
-    let all = effort::spent() - before;
+fn result_under_a_budget_is_independent_of_machine_speed() {
+    let before = budget::spent();
+    let unlimited = shrink_within(u64::MAX, 0, 1);
+    let all = budget::spent() - before;
     for part in 1..4 {
         let events_max = all * part / 4;
-        let quick = shrink_within(events_max, 0, 1);
-        assert_eq!(shrink_within(events_max, 50, 1), quick, "slower");
-        assert_eq!(shrink_within(events_max, 50, 4), quick, "on four threads");
+        let fast = shrink_within(events_max, 0, 1);
+        assert_eq!(shrink_within(events_max, 50, 1), fast, "slower");
+        assert_eq!(shrink_within(events_max, 50, 4), fast, "on four threads");
         if part == 1 {
-            assert_ne!(quick, whole, "the limit was reached");
+            assert_ne!(fast, unlimited, "the limit was reached");
         }
     }
 }
 
 #[test]
-fn another_failure_does_not_count() {
+fn candidates_with_a_different_failure_are_rejected() {
     let failing = failing(1);
     let mut shrinker = Shrinker {
         run: &|case, events_max| {
-            let mut trial = artificial(case, events_max);
+            let mut trial = fake_run(case, events_max);
             if case.options.plan.len() < 3
                 && let Some(failure) = &mut trial.failure
             {
@@ -146,7 +147,7 @@ fn another_failure_does_not_count() {
 }
 
 #[test]
-fn who_speaks_of_a_fault_that_is_gone_stands_for_itself() {
+fn removing_a_fault_rewrites_targets_that_refer_to_it() {
     let fault = |target| Fault {
         name: String::new(),
         kind: Kind::Crash,
@@ -160,9 +161,9 @@ fn who_speaks_of_a_fault_that_is_gone_stands_for_itself() {
         fault(Target::SameAs(1)),
         fault(Target::NotSameAs(1)),
     ];
-    let targets = |out: usize| -> Vec<_> {
-        let left = without_faults(&plan, |place| place == out);
-        left.into_iter().map(|fault| fault.target).collect()
+    let targets = |removed: usize| -> Vec<_> {
+        let kept = without_faults(&plan, |index| index == removed);
+        kept.into_iter().map(|fault| fault.target).collect()
     };
     assert_eq!(
         targets(0),
@@ -172,7 +173,7 @@ fn who_speaks_of_a_fault_that_is_gone_stands_for_itself() {
 }
 
 #[test]
-fn what_takes_many_events_to_become_full_becomes_small() {
+fn storage_thresholds_shrink_to_trigger_sooner() {
     let mut options = scenario::plain();
     options.load.groups = vec![Group::of(Work::Put)];
     let full = |case: &Case, events_max: u64| {

@@ -16,21 +16,21 @@ use super::clients::Client;
 use super::workload::{Call, LEASES_PER_CLIENT, propose};
 use crate::check::{Violation, auth};
 use crate::load::Work;
-use crate::model::{Auth, Who};
+use crate::model::{Auth, AuthCaller};
 
 const ROOT: &str = "root";
 /// No user is one of them.
 const USERS: [&str; 3] = ["ann", "bob", ""];
 const ROLES: [&str; 3] = ["one", "two", "three"];
 /// What all passwords are hashed to.
-const PASSWORD: &str = "cGFzc3dvcmQ=";
+const PASSWORD_HASH: &str = "cGFzc3dvcmQ=";
 /// What others send for one: Go reads it over line breaks, and takes letters that it does not know for no password.
-const PASSWORDS: [&str; 5] = [PASSWORD, "bmV3", "b2xk\r\nZXI=", "", "?"];
+const PASSWORD_HASHES: [&str; 5] = [PASSWORD_HASH, "bmV3", "b2xk\r\nZXI=", "", "?"];
 
 impl Client {
     /// What a user does.
-    pub(super) fn draw_as_user(&mut self) -> Call {
-        let beginning = match self.operation {
+    pub(super) fn sample_auth_call(&mut self) -> Call {
+        let setup = match self.operation {
             1 => Some(add_user(ROOT)),
             2 => Some(grant_role(ROOT, ROOT)),
             3 => Some(propose(|it| {
@@ -39,36 +39,36 @@ impl Client {
             _ => None,
         };
         self.user = ROOT;
-        if let Some(call) = beginning {
+        if let Some(call) = setup {
             return call;
         }
         if !self.stream.chance(400_000) {
             self.user = *self.stream.pick(&USERS);
         }
         if self.group.work == Work::Login && self.operation.is_multiple_of(6) {
-            return self.draw_permit();
+            return self.sample_lease_permission();
         }
         match self.stream.below(10) {
-            0 | 1 if self.group.work == Work::Login => self.draw_login(),
-            0..=3 => self.draw_administration(),
-            4 => Call::LocalRead(self.draw_range()),
-            5 => Call::Read(self.draw_range()),
-            6 => super::workload::delete(self.draw_delete()),
-            7 => super::workload::txn(self.draw_txn()),
-            _ => super::workload::put(self.draw_put()),
+            0 | 1 if self.group.work == Work::Login => self.sample_login_call(),
+            0..=3 => self.sample_admin_call(),
+            4 => Call::SerializableRead(self.sample_range()),
+            5 => Call::Read(self.sample_range()),
+            6 => super::workload::delete(self.sample_delete()),
+            7 => super::workload::txn(self.sample_txn()),
+            _ => super::workload::put(self.sample_put()),
         }
     }
 
     /// What servers ask before they tell of leases or renew them: here those of the first clients.
-    fn draw_permit(&mut self) -> Call {
+    fn sample_lease_permission(&mut self) -> Call {
         let stream = &mut self.stream;
         let (client, lease) = (stream.between(1, 3), stream.between(1, 8));
-        let is_one = stream.chance(800_000);
-        let lease = is_one.then_some((client * LEASES_PER_CLIENT + lease) as i64);
-        Call::Permit(lease, is_one && stream.chance(500_000))
+        let is_single_lease = stream.chance(800_000);
+        let lease = is_single_lease.then_some((client * LEASES_PER_CLIENT + lease) as i64);
+        Call::Permit(lease, is_single_lease && stream.chance(500_000))
     }
 
-    fn draw_administration(&mut self) -> Call {
+    fn sample_admin_call(&mut self) -> Call {
         let stream = &mut self.stream;
         let user = *stream.pick(&["ann", "bob", "bob", ROOT]);
         let role = (*stream.pick(&ROLES)).to_owned();
@@ -85,9 +85,9 @@ impl Client {
             }),
             7 => propose(|it| it.auth_role_add = Some(pb::AuthRoleAddRequest { name: role })),
             8 => propose(|it| it.auth_role_delete = Some(pb::AuthRoleDeleteRequest { role })),
-            9..=11 => self.draw_grant(role),
+            9..=11 => self.sample_grant(role),
             12 => {
-                let (key, range_end) = self.draw_keys();
+                let (key, range_end) = self.sample_key_range();
                 let revoke = pb::AuthRoleRevokePermissionRequest {
                     role,
                     key,
@@ -108,11 +108,11 @@ impl Client {
     }
 
     /// Passwords, logins, and questions for users and roles.
-    fn draw_login(&mut self) -> Call {
+    fn sample_login_call(&mut self) -> Call {
         let stream = &mut self.stream;
         let name = (*stream.pick(&["ann", "bob", "bob", "eve", ROOT])).to_owned();
         let role = (*stream.pick(&["one", "two", ROOT])).to_owned();
-        let hashed_password = (*stream.pick(&PASSWORDS)).to_owned();
+        let hashed_password = (*stream.pick(&PASSWORD_HASHES)).to_owned();
         match stream.below(12) {
             0 | 1 => {
                 let no_password = stream.chance(500_000);
@@ -154,8 +154,8 @@ impl Client {
         }
     }
 
-    fn draw_grant(&mut self, name: String) -> Call {
-        let (mut key, mut range_end) = self.draw_keys();
+    fn sample_grant(&mut self, name: String) -> Call {
+        let (mut key, mut range_end) = self.sample_key_range();
         if range_end.len() > 1 && self.operation.is_multiple_of(3) {
             std::mem::swap(&mut key, &mut range_end); // Refused: there is no such range.
         }
@@ -172,7 +172,7 @@ impl Client {
 fn add_user(name: &str) -> Call {
     let add = pb::AuthUserAddRequest {
         name: name.to_owned(),
-        hashed_password: PASSWORD.to_owned(),
+        hashed_password: PASSWORD_HASH.to_owned(),
         ..pb::AuthUserAddRequest::default()
     };
     propose(|it| it.auth_user_add = Some(add))
@@ -184,8 +184,8 @@ fn grant_role(user: &str, role: &str) -> Call {
 }
 
 /// Whether a request is about users and roles.
-pub(super) fn is_asked(request: &pb::InternalRaftRequest) -> bool {
-    Auth::concerns(request)
+pub(super) fn is_auth_request(request: &pb::InternalRaftRequest) -> bool {
+    Auth::is_auth_request(request)
 }
 
 impl World {
@@ -209,10 +209,10 @@ impl World {
     }
 
     /// Whether a user may read a range at a member, as the member decides it and the model does.
-    pub(super) fn judge_permission(
+    pub(super) fn check_read_permission(
         &mut self,
         member: MemberId,
-        who: &Identity,
+        identity: &Identity,
         request: &pb::RangeRequest,
     ) -> Result<Result<(), RequestError>, Violation> {
         if !self.options.load.has_auth() {
@@ -223,19 +223,20 @@ impl World {
         let rules = node.auth().rules();
         let expected = self.ledger.model().auth_at(node.applied().0);
         let range = (&request.key[..], &request.range_end[..]);
-        let decided = auth::check_read(&mut self.facts, member, (&rules, expected), who, range)?;
+        let decided =
+            auth::check_read(&mut self.facts, member, (&rules, expected), identity, range)?;
         if let Err(error) = &decided {
-            self.mark_denied(error);
+            self.cover_auth_error(error);
         }
         Ok(decided)
     }
 
     /// A member has decided whether a user may see or renew leases. Only where nothing was applied meanwhile is it known
     /// which keys they had then.
-    pub(super) fn judge_permit(
+    pub(super) fn check_lease_permission(
         &mut self,
         member: MemberId,
-        who: &Identity,
+        identity: &Identity,
         (lease, writes): (Option<i64>, bool),
         result: &Result<Response, RequestError>,
     ) -> Result<(), Violation> {
@@ -243,17 +244,23 @@ impl World {
         if process.expect("a running member").applied_before != self.ledger.last() {
             return Ok(());
         }
-        let asks = Who {
-            user: &who.user,
-            revision: who.revision,
+        let caller = AuthCaller {
+            user: &identity.user,
+            revision: identity.revision,
         };
-        let wanted = self.ledger.model().permits_lease(asks, lease, writes);
+        let expected = self.ledger.model().permits_lease(caller, lease, writes);
         let decided = result.as_ref().map(|_| ()).map_err(Clone::clone);
-        auth::check_permit(&mut self.facts, member, (&decided, &wanted), who, lease)
+        auth::check_permit(
+            &mut self.facts,
+            member,
+            (&decided, &expected),
+            identity,
+            lease,
+        )
     }
 
     /// The rules that a member goes by, and what it would say to every user about some keys.
-    pub(super) fn audit_rules(&mut self, member: MemberId) -> Result<(), Violation> {
+    pub(super) fn audit_auth(&mut self, member: MemberId) -> Result<(), Violation> {
         if !self.options.load.has_auth() {
             return Ok(());
         }
@@ -264,7 +271,7 @@ impl World {
         let facts = &mut self.facts;
         auth::check_rules(facts, member, &rules, expected)?;
         for user in [ROOT, "ann", "bob"] {
-            let who = Identity {
+            let identity = Identity {
                 user: user.to_owned(),
                 revision: expected.revision,
             };
@@ -275,7 +282,7 @@ impl World {
                 );
                 for end in [Bytes::new(), end] {
                     let range = (&key[..], &end[..]);
-                    auth::check_read(facts, member, (&rules, expected), &who, range)?
+                    auth::check_read(facts, member, (&rules, expected), &identity, range)?
                         .unwrap_or_default();
                 }
             }

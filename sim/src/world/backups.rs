@@ -9,11 +9,11 @@ use quorate_core::checkpoint::{CheckpointError, SharedJob};
 use quorate_core::replica::{Copied, Work};
 use quorate_core::types::{Index, MemberId, Revision};
 
-use super::{Doing, World};
+use super::{ProcessEvent, World};
 use crate::check::{Violation, durability, show};
 
 /// How long a client takes, about.
-const TAKE_NS: u64 = 100_000_000;
+const DOWNLOAD_NS: u64 = 100_000_000;
 /// How much log is copied at a time.
 const COPY_BYTES: u64 = 4_096;
 
@@ -21,9 +21,9 @@ impl World {
     /// A member sends an image to the client that asked for a backup.
     pub(super) fn begin_backup(&mut self, member: MemberId, job: SharedJob) {
         self.count("backup begun");
-        let taken_ns = self.backups.with_tail(TAKE_NS);
-        let what = Doing::Backup(job, self.compacted_at(member));
-        self.in_process(self.now_ns + taken_ns, member, what);
+        let download_ns = self.backup_stream.with_tail(DOWNLOAD_NS);
+        let event = ProcessEvent::Backup(job, self.compact_revision(member));
+        self.schedule_in_process(self.now_ns + download_ns, member, event);
     }
 
     /// The client has all of it.
@@ -34,7 +34,7 @@ impl World {
         compacted: Revision,
     ) -> Result<(), Violation> {
         let index = job.index().0;
-        let (image, bytes) = match streamed(job) {
+        let (snapshot, bytes) = match stream_snapshot(job) {
             Ok(sent) => sent,
             Err(CheckpointError::Superseded) => {
                 // The member has another store now, which came from its leader; the client is told so.
@@ -49,7 +49,7 @@ impl World {
                 return Err(Violation::new("snapshot.content", detail));
             }
         };
-        let sent = image.len() as u64;
+        let sent = snapshot.len() as u64;
         self.facts.expect("snapshot.content", sent == bytes, || {
             format!(
                 "a backup from {} has the wrong size at index {index}: {sent} bytes were sent, \
@@ -64,28 +64,28 @@ impl World {
             last: Index(u64::MAX),
             bytes_max: COPY_BYTES,
         };
-        self.want_log_work(member, copy);
-        if self.compacted_at(member) > compacted {
+        self.queue_wal_work(member, copy);
+        if self.compact_revision(member) > compacted {
             self.count("compacted under a backup");
         }
-        self.note("backup", member, index);
+        self.trace_member_event("backup", member, index);
         if index < self.options.members {
             return Ok(()); // It is being founded, or knows nothing yet.
         }
-        self.judge_image(member, index, image)
+        self.check_snapshot_contents(member, index, snapshot)
     }
 
     /// The log's writer has copied what it was asked for: so many times.
-    pub(super) fn judge_copies(
+    pub(super) fn check_wal_copies(
         &mut self,
         member: MemberId,
-        wanted: usize,
+        requested: usize,
         copies: &[Copied],
     ) -> Result<(), Violation> {
         self.facts
-            .expect("durable.copied", copies.len() == wanted, || {
+            .expect("durable.copied", copies.len() == requested, || {
                 format!(
-                    "{} made {} copies of its WAL, but {wanted} were requested",
+                    "{} made {} copies of its WAL, but {requested} were requested",
                     show::member(member),
                     copies.len()
                 )
@@ -95,7 +95,7 @@ impl World {
         copies.try_for_each(|it| durability::check_copy(&mut self.facts, member, it, shadow))
     }
 
-    fn compacted_at(&self, member: MemberId) -> Revision {
+    fn compact_revision(&self, member: MemberId) -> Revision {
         let process = self.machines[&member].process.as_ref();
         let node = &process.expect("a running member").node;
         node.view().compact_revision()
@@ -103,12 +103,12 @@ impl World {
 }
 
 /// The image as it is sent, and how many bytes its outline says that it has.
-pub(super) fn streamed(job: &SharedJob) -> Result<(Bytes, u64), CheckpointError> {
-    let outline = job.outline()?;
-    let mut image = Vec::new();
+pub(super) fn stream_snapshot(job: &SharedJob) -> Result<(Bytes, u64), CheckpointError> {
+    let outline = job.stream_header()?;
+    let mut snapshot = Vec::new();
     job.stream(&outline, |bytes| {
-        image.extend_from_slice(bytes);
+        snapshot.extend_from_slice(bytes);
         Ok(())
     })?;
-    Ok((image.into(), outline.bytes))
+    Ok((snapshot.into(), outline.bytes))
 }

@@ -9,21 +9,21 @@ use super::workload::{Call, delete, key, operation, txn};
 use crate::load::BULK_KEYS;
 
 /// Keys of one transaction, at most; etcd takes 128 operations.
-const KEYS_AT_ONCE: u64 = 100;
+const TXN_KEYS_MAX: u64 = 100;
 
 impl Client {
     /// Something about many keys.
-    pub(super) fn draw_bulk(&mut self) -> Call {
+    pub(super) fn sample_bulk_call(&mut self) -> Call {
         let parent = key(self.stream.below(self.group.keys));
         let first = self.stream.below(BULK_KEYS);
-        let count = self.stream.between(1, KEYS_AT_ONCE);
+        let count = self.stream.between(1, TXN_KEYS_MAX);
         let range = pb::RangeRequest {
-            key: below(&parent, first),
-            range_end: below(&parent, first + 3 * count),
+            key: child_key(&parent, first),
+            range_end: child_key(&parent, first + 3 * count),
             ..pb::RangeRequest::default()
         };
         match self.stream.below(20) {
-            0..=12 => txn(self.draw_bulk_put(&parent, first, count)),
+            0..=12 => txn(self.sample_bulk_put(&parent, first, count)),
             13 => delete(pb::DeleteRangeRequest {
                 key: range.key,
                 range_end: range.range_end,
@@ -40,18 +40,18 @@ impl Client {
                     limit: if shape == 17 { 200 } else { 0 },
                     ..pb::RangeRequest::default()
                 };
-                Call::LocalRead(everything)
+                Call::SerializableRead(everything)
             }
         }
     }
 
     /// Keys side by side, or with others in between.
-    fn draw_bulk_put(&mut self, parent: &Bytes, first: u64, count: u64) -> pb::TxnRequest {
+    fn sample_bulk_put(&mut self, parent: &Bytes, first: u64, count: u64) -> pb::TxnRequest {
         let step = self.stream.between(1, 5);
         let length = self.stream.below(self.group.value_bytes_max + 1) as usize;
         let value = Bytes::from(vec![b'0' + (self.operation % 10) as u8; length]);
         let put = |number| pb::PutRequest {
-            key: below(parent, first + number * step),
+            key: child_key(parent, first + number * step),
             value: value.clone(),
             ..pb::PutRequest::default()
         };
@@ -64,14 +64,14 @@ impl Client {
 }
 
 /// One of the keys below another one.
-fn below(parent: &Bytes, number: u64) -> Bytes {
+fn child_key(parent: &Bytes, number: u64) -> Bytes {
     let mut key = parent.to_vec();
     // Some of them differ late.
-    let way = if parent.ends_with(b"b") {
+    let infix = if parent.ends_with(b"b") {
         "/further/down/the/tree"
     } else {
         ""
     };
-    key.extend_from_slice(format!("{way}/{number:04}").as_bytes());
+    key.extend_from_slice(format!("{infix}/{number:04}").as_bytes());
     key.into()
 }

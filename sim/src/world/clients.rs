@@ -12,14 +12,14 @@ use quorate_core::error::RequestError;
 use quorate_core::types::{LeaseId, MemberId, Ticket, Time};
 use quorate_proto::etcdserverpb as pb;
 
-use super::machine::OpenRequest;
+use super::machine::PendingRequest;
 use super::quota::{OPERATOR, is_no_space};
-use super::reading::{Seen, is_local};
+use super::reads::{ReadResult, is_local};
 use super::sessions::Session;
 use super::workload::{Call, probe_put};
 use super::{Event, World, name};
 use crate::check::linearizability;
-use crate::check::lock::Entered;
+use crate::check::lock::LockAcquisition;
 use crate::check::{Violation, contract, convergence, durability, show};
 use crate::load::{Group, Target};
 use crate::random::{Purpose, Stream};
@@ -41,11 +41,11 @@ pub(super) struct Client {
     /// The highest revision that it has seen.
     pub(super) revision_seen: i64,
     /// The mod revision that each key had when it was seen last.
-    pub(super) revisions: BTreeMap<Bytes, i64>,
+    pub(super) mod_revisions: BTreeMap<Bytes, i64>,
     /// Leases that it asked for, whatever became of them.
     pub(super) leases: Vec<i64>,
     /// The key that a compare-and-swap chain goes on with.
-    pub(super) chain: Option<Bytes>,
+    pub(super) cas_key: Option<Bytes>,
     /// The user that it acts as, if its group has users.
     pub(super) user: &'static str,
     /// Its lease, and what it does with it.
@@ -54,13 +54,13 @@ pub(super) struct Client {
 
 /// What a client hears.
 #[derive(Debug)]
-pub(super) enum Answer<'a> {
+pub(super) enum ClientResult<'a> {
     /// Its request went through the log, or the leader has answered it.
-    Done(&'a Response),
+    Response(&'a Response),
     /// It has read.
     Read(&'a pb::RangeResponse),
     /// Nothing, or that it failed.
-    Nothing,
+    Failed,
 }
 
 impl Client {
@@ -72,38 +72,43 @@ impl Client {
             operation: 0,
             current: None,
             revision_seen: 1,
-            revisions: BTreeMap::new(),
+            mod_revisions: BTreeMap::new(),
             leases: Vec::new(),
-            chain: None,
+            cas_key: None,
             user: "",
             session: Session::new(number, &group.work),
         }
     }
 
-    pub(super) fn pause_ns(&mut self) -> u64 {
+    pub(super) fn think_time_ns(&mut self) -> u64 {
         self.stream.with_tail(self.group.think_ns)
     }
 
     /// Takes an answer.
-    fn hear(&mut self, now_ns: u64, call: &Call, answer: &Answer<'_>) -> Option<Entered> {
-        match answer {
-            Answer::Done(response) => self.learn(response),
-            Answer::Read(response) => {
+    fn on_result(
+        &mut self,
+        now_ns: u64,
+        call: &Call,
+        client_result: &ClientResult<'_>,
+    ) -> Option<LockAcquisition> {
+        match client_result {
+            ClientResult::Response(response) => self.track_revision(response),
+            ClientResult::Read(response) => {
                 if let Call::Read(request) = call
                     && request.revision == 0
                 {
                     // It is not there, unless the answer says so.
-                    self.revisions.insert(request.key.clone(), 0);
+                    self.mod_revisions.insert(request.key.clone(), 0);
                 }
-                self.learn_range(response);
+                self.track_range_revisions(response);
             }
-            Answer::Nothing => {}
+            ClientResult::Failed => {}
         }
         let session = self.session.as_mut()?;
-        session.hear(now_ns, call, answer, &mut self.stream)
+        session.on_result(now_ns, call, client_result, &mut self.stream)
     }
 
-    fn learn(&mut self, response: &Response) {
+    fn track_revision(&mut self, response: &Response) {
         let revision = match response {
             Response::Put(response) => response.header.as_ref(),
             Response::DeleteRange(response) => response.header.as_ref(),
@@ -115,17 +120,17 @@ impl Client {
         self.revision_seen = self.revision_seen.max(revision);
     }
 
-    fn learn_range(&mut self, response: &pb::RangeResponse) {
+    fn track_range_revisions(&mut self, response: &pb::RangeResponse) {
         for kv in &response.kvs {
             self.revision_seen = self.revision_seen.max(kv.mod_revision);
-            self.revisions.insert(kv.key.clone(), kv.mod_revision);
+            self.mod_revisions.insert(kv.key.clone(), kv.mod_revision);
         }
     }
 }
 
 impl World {
-    pub(super) fn client_acts(&mut self, number: usize) {
-        if !self.is_safety() {
+    pub(super) fn start_client_operation(&mut self, number: usize) {
+        if !self.is_injecting_faults() {
             return;
         }
         self.count("operation");
@@ -133,25 +138,25 @@ impl World {
         let member = self.choose_member(number);
         let client = &mut self.clients[number];
         client.operation += 1;
-        let call = client.draw_call(now_ns);
+        let call = client.next_call(now_ns);
         client.current = Some((member, call.clone()));
         let operation = client.operation;
-        let patience_ns = client
+        let timeout_ns = client
             .stream
             .with_tail(self.options.request_timeout.as_nanos() as u64);
-        let way_ns = client.stream.with_tail(200_000);
-        self.record_begin(number, &call);
-        self.tell_begin(number, operation, member, &call);
-        self.at(
-            self.now_ns + way_ns,
-            Event::ClientCalls {
+        let latency_ns = client.stream.with_tail(200_000);
+        self.history_invoke(number, &call);
+        self.record_operation_start(number, operation, member, &call);
+        self.schedule(
+            self.now_ns + latency_ns,
+            Event::RequestArrives {
                 client: number,
                 operation,
             },
         );
-        self.at(
-            self.now_ns + patience_ns,
-            Event::ClientGivesUp {
+        self.schedule(
+            self.now_ns + timeout_ns,
+            Event::ClientTimesOut {
                 client: number,
                 operation,
             },
@@ -175,7 +180,11 @@ impl World {
     }
 
     /// The request arrives at the member, if that one runs.
-    pub(super) fn client_calls(&mut self, number: usize, operation: u64) -> Result<(), Violation> {
+    pub(super) fn on_request_arrival(
+        &mut self,
+        number: usize,
+        operation: u64,
+    ) -> Result<(), Violation> {
         let client = &self.clients[number];
         let current = client
             .current
@@ -185,26 +194,26 @@ impl World {
             return Ok(());
         };
         let member = match call {
-            Call::Renew(_) | Call::TimeToLive(_) => self.forward(member),
+            Call::Renew(_) | Call::TimeToLive(_) => self.forward_to_leader(member),
             _ => Some(member),
         };
         let member = member.filter(|member| self.machines[member].process.is_some());
         match member {
-            Some(member) => self.ask(member, number, operation, call),
-            None => self.client_hears(number, &call, &Answer::Nothing),
+            Some(member) => self.submit(member, number, operation, call),
+            None => self.finish_client_operation(number, &call, &ClientResult::Failed),
         }
     }
 
     /// The member that answers what only a leader can: as in the server, the member that was asked passes it on to the
     /// one that it takes for the leader.
-    fn forward(&self, member: MemberId) -> Option<MemberId> {
+    fn forward_to_leader(&self, member: MemberId) -> Option<MemberId> {
         let process = self.machines[&member].process.as_ref()?;
         let leader = process.node.status().leader?;
         let is_cut = self.network.is_cut(member, leader) || self.network.is_cut(leader, member);
         (!is_cut).then_some(leader)
     }
 
-    pub(super) fn client_gives_up(
+    pub(super) fn on_client_timeout(
         &mut self,
         number: usize,
         operation: u64,
@@ -214,31 +223,31 @@ impl World {
         match current.filter(|_| client.operation == operation) {
             Some((_, call)) => {
                 self.count("operation abandoned");
-                self.client_hears(number, &call, &Answer::Nothing)
+                self.finish_client_operation(number, &call, &ClientResult::Failed)
             }
             None => Ok(()),
         }
     }
 
     /// A client knows more, and thinks about what to do next.
-    pub(super) fn client_hears(
+    pub(super) fn finish_client_operation(
         &mut self,
         number: usize,
         call: &Call,
-        answer: &Answer<'_>,
+        client_result: &ClientResult<'_>,
     ) -> Result<(), Violation> {
         let Some(client) = self.clients.get_mut(number) else {
             return Ok(()); // Settling only wants to know that there is an answer.
         };
         client.current = None;
-        self.record_end(number, answer);
-        self.tell_heard(number, self.clients[number].operation, answer);
+        self.history_complete(number, client_result);
+        self.record_operation_end(number, self.clients[number].operation, client_result);
         let client = &mut self.clients[number];
-        let entered = client.hear(self.now_ns, call, answer);
-        let pause_ns = client.pause_ns();
-        self.at(self.now_ns + pause_ns, Event::ClientActs(number));
+        let entered = client.on_result(self.now_ns, call, client_result);
+        let think_time_ns = client.think_time_ns();
+        self.schedule(self.now_ns + think_time_ns, Event::ClientStarts(number));
         match entered {
-            Some(entered) => self.client_enters(number, &entered),
+            Some(entered) => self.on_lock_acquired(number, &entered),
             None => Ok(()),
         }
     }
@@ -248,13 +257,13 @@ impl World {
         let number = self.now_ns;
         let read = crate::check::state::everything();
         for call in [probe_put(number), Call::Read(read), Call::Leases] {
-            let called = self.ask(member, PROBE, number, call);
-            called.expect("nothing is answered at once");
+            let submitted = self.submit(member, PROBE, number, call);
+            submitted.expect("nothing is answered at once");
         }
     }
 
     /// A request reaches a running member.
-    pub(super) fn ask(
+    pub(super) fn submit(
         &mut self,
         member: MemberId,
         client: usize,
@@ -266,33 +275,33 @@ impl World {
         self.trace.event(self.now_ns, &words, &encoded, || {
             line(
                 &name(member),
-                format_args!("request from {}", asker(client)),
+                format_args!("request from {}", client_name(client)),
                 call.to_string(),
             )
         });
-        self.tell_asked(member, client, operation, &call);
+        self.record_request_arrival(member, client, operation, &call);
         if is_local(&call) {
             return self.local_read(member, client, &call);
         }
-        if client != OPERATOR && self.refuse_by_quota(member, &call)? {
-            return self.client_hears(client, &call, &Answer::Nothing);
+        if client != OPERATOR && self.reject_over_quota(member, &call)? {
+            return self.finish_client_operation(client, &call, &ClientResult::Failed);
         }
-        let who = self.identity(member, client);
-        self.note_lease_call(&call);
+        let identity = self.identity(member, client);
+        self.track_lease_call(&call);
         let leader = self.leader();
         let size_bytes = self.size_for_quota(member);
         let machine = self.machines.get_mut(&member).expect("a member");
         let process = machine.process.as_mut().expect("a running member");
         let ticket = Ticket(process.ids.take());
         let (facts, ledger) = (&mut self.facts, &self.ledger);
-        contract::check_id(facts, ledger, member, ticket.0, &process.log_had)?;
+        contract::check_id(facts, ledger, member, ticket.0, &process.recovered_entries)?;
         let request = match &call {
             Call::Propose(_) => {
                 // The header is the last field: it is the same whether it is encoded with the others or after them.
                 let header = pb::RequestHeader {
                     id: ticket.0,
-                    username: who.user.clone(),
-                    auth_revision: who.revision,
+                    username: identity.user.clone(),
+                    auth_revision: identity.revision,
                 };
                 let rest = pb::InternalRaftRequest {
                     header: Some(header),
@@ -301,7 +310,7 @@ impl World {
                 rest.encode(&mut encoded).expect("a vector grows");
                 Request::Propose(Bytes::from(encoded))
             }
-            Call::Read(_) | Call::LocalRead(_) | Call::ReadTxn(_) => Request::ReadIndex,
+            Call::Read(_) | Call::SerializableRead(_) | Call::ReadTxn(_) => Request::ReadIndex,
             Call::Renew(id) => Request::LeaseRenew(LeaseId(*id)),
             Call::TimeToLive(id) => Request::LeaseTimeToLive {
                 id: LeaseId(*id),
@@ -309,42 +318,42 @@ impl World {
             },
             Call::Leases => Request::LeaseLeases,
             Call::Permit(lease, writes) => Request::PermitLease {
-                who: who.clone(),
+                who: identity.clone(),
                 id: lease.map(LeaseId),
                 writes: *writes,
             },
             Call::Checkpoint => Request::Checkpoint,
             Call::Backup => Request::Image,
-            Call::Change(change) => Request::ChangeMembers(change.clone()),
+            Call::ChangeMembers(change) => Request::ChangeMembers(change.clone()),
             Call::Transfer => {
                 Request::TransferLeader(leader.filter(|_| operation.is_multiple_of(2)))
             }
         };
         let position = self.raft.position(member);
-        let open = OpenRequest {
+        let open = PendingRequest {
             client,
             operation,
             call,
-            floor: self.ledger.last(),
-            who,
-            led: self.raft.led(),
-            leads_in: position.leads.then_some(position.term),
-            came_ns: self.now_ns,
-            taken: Time(0),
+            commit_at_arrival: self.ledger.last(),
+            identity,
+            latest_leader_term: self.raft.newest_leader_term(),
+            own_leader_term: position.leads.then_some(position.term),
+            arrived_ns: self.now_ns,
+            handled_at: Time(0),
             size_bytes,
-            refusal: None,
+            expected_rejection: None,
         };
-        process.open.insert(ticket, open);
-        self.tell_ticket(client, operation, ticket.0);
-        self.give(member, Input::Request { ticket, request });
+        process.pending.insert(ticket, open);
+        self.record_ticket(client, operation, ticket.0);
+        self.push_input(member, Input::Request { ticket, request });
         Ok(())
     }
 
     /// A hand-over of leadership, which is a request like any other.
     pub(super) fn transfer_leadership(&mut self, member: MemberId) {
         self.count("leader transfer");
-        let called = self.ask(member, PROBE, self.now_ns, Call::Transfer);
-        called.expect("nothing is answered at once");
+        let submitted = self.submit(member, PROBE, self.now_ns, Call::Transfer);
+        submitted.expect("nothing is answered at once");
     }
 
     /// A member answers.
@@ -362,14 +371,14 @@ impl World {
                 format_args!("request {:x}: {}", ticket.0, show::outcome(&result)),
             )
         });
-        self.tell_answer(member, ticket.0, &result);
+        self.record_response(member, ticket.0, &result);
         let machine = self.machines.get_mut(&member).expect("a member");
         let process = machine.process.as_mut().expect("a running member");
-        let open = process.open.remove(&ticket);
-        let fits = open
+        let open = process.pending.remove(&ticket);
+        let is_valid = open
             .as_ref()
-            .is_some_and(|open| answers(&open.call, &result));
-        self.facts.expect("contract.answer", fits, || {
+            .is_some_and(|open| is_valid_response(&open.call, &result));
+        self.facts.expect("contract.answer", is_valid, || {
             let (id, outcome) = (ticket.0, show::outcome(&result));
             match &open {
                 Some(open) => format!(
@@ -386,90 +395,102 @@ impl World {
         let open = open.expect("a request that fits");
         match &result {
             Ok(response) => {
-                self.mark_reply(response);
-                self.judge_patience(member, &open)?;
+                self.cover_response(response);
+                self.check_response_in_time(member, &open)?;
             }
             Err(error) => {
-                self.mark_refusal(&open.call, error);
-                self.judge_error(member, &open, error)?;
+                self.cover_error(&open.call, error);
+                self.check_error_response(member, &open, error)?;
             }
         }
-        self.note_refusal(member, &open.call, &result);
-        self.judge_change_answered(member, &open, &result)?;
-        self.judge_confirmed(member, &open, &result)?;
-        self.judge_lease(&open, &result)?;
+        self.track_corruption_probe(member, &open.call, &result);
+        self.check_member_change_response(member, &open, &result)?;
+        self.check_leadership_confirmed(member, &open, &result)?;
+        self.check_lease_grant_or_renewal(&open, &result)?;
         if let Ok(Response::Image(job)) = &result {
             self.begin_backup(member, job.clone());
         }
-        let mut answer = match &result {
-            Ok(response) => Answer::Done(response),
-            Err(_) => Answer::Nothing,
+        let mut client_result = match &result {
+            Ok(response) => ClientResult::Response(response),
+            Err(_) => ClientResult::Failed,
         };
-        let seen;
+        let read_result;
         match &open.call {
             Call::Propose(request) => {
                 // Over the quota the client is told something else than the log has done.
-                let is_done =
-                    is_no_space(&result) && self.judge_no_space(member, ticket.0, request)?;
-                if !is_done {
-                    self.judge_write(member, ticket, &open, &result)?;
+                let was_applied =
+                    is_no_space(&result) && self.check_no_space_error(member, ticket.0, request)?;
+                if !was_applied {
+                    self.check_write_result(member, ticket, &open, &result)?;
                 }
             }
             Call::Read(_) | Call::ReadTxn(_) if result.is_ok() => {
-                seen = self.read_at(member, &open)?;
-                answer = seen.as_ref().map_or(Answer::Nothing, Seen::answer);
+                read_result = self.linearizable_read(member, &open)?;
+                client_result = read_result
+                    .as_ref()
+                    .map_or(ClientResult::Failed, ReadResult::client_result);
             }
             Call::Leases | Call::TimeToLive(_) => {
-                self.judge_leases(member, &result)?;
-                self.judge_told(member, &open, &result)?;
+                self.check_lease_list(member, &result)?;
+                self.check_lease_query(member, &open, &result)?;
             }
             Call::Permit(lease, writes) => {
-                self.judge_permit(member, &open.who, (*lease, *writes), &result)?;
+                self.check_lease_permission(member, &open.identity, (*lease, *writes), &result)?;
             }
             _ => {}
         }
-        let is_listening =
+        let is_waiting =
             |client: &Client| client.operation == open.operation && client.current.is_some();
-        if self.clients.get(open.client).is_some_and(is_listening) {
-            return self.client_hears(open.client, &open.call, &answer);
+        if self.clients.get(open.client).is_some_and(is_waiting) {
+            return self.finish_client_operation(open.client, &open.call, &client_result);
         }
         Ok(())
     }
 
-    fn judge_write(
+    fn check_write_result(
         &mut self,
         member: MemberId,
         ticket: Ticket,
-        open: &OpenRequest,
+        open: &PendingRequest,
         result: &Result<Response, RequestError>,
     ) -> Result<(), Violation> {
         if !self.corruption.is_altered(member) {
-            linearizability::on_write(&mut self.facts, &self.ledger, ticket.0, open.floor, result)?;
+            linearizability::on_write(
+                &mut self.facts,
+                &self.ledger,
+                ticket.0,
+                open.commit_at_arrival,
+                result,
+            )?;
         }
         if result.is_ok() {
             if let Call::Propose(request) = &open.call {
-                self.judge_room(member, open, request)?;
+                self.check_write_within_quota(member, open, request)?;
             }
             self.count("write acknowledged");
             durability::on_ack(&mut self.facts, &self.raft, &self.ledger, ticket.0)?;
-            self.note_answered(member, true);
+            self.count_served(member, true);
         }
         Ok(())
     }
 
     /// A client believes that it holds a lock or an office.
-    fn client_enters(&mut self, number: usize, entered: &Entered) -> Result<(), Violation> {
+    fn on_lock_acquired(
+        &mut self,
+        number: usize,
+        entered: &LockAcquisition,
+    ) -> Result<(), Violation> {
         self.count(entered.kind);
-        self.mark_entered(number as u64);
-        if self.corruption.is_anybody() {
+        self.cover_lock_acquired(number as u64);
+        if self.corruption.any_altered() {
             return Ok(());
         }
         self.locks
-            .on_entered(&mut self.facts, &self.ledger, number as u64, entered)
+            .on_acquired(&mut self.facts, &self.ledger, number as u64, entered)
     }
 
     /// Only where nothing was applied meanwhile is it known which moment the list is of.
-    fn judge_leases(
+    fn check_lease_list(
         &mut self,
         member: MemberId,
         result: &Result<Response, RequestError>,
@@ -494,7 +515,7 @@ impl World {
 }
 
 /// A client as the trace calls it.
-fn asker(client: usize) -> String {
+fn client_name(client: usize) -> String {
     match client {
         PROBE => "checker".to_owned(),
         OPERATOR => "the operator".to_owned(),
@@ -515,7 +536,7 @@ fn digest(result: &Result<Response, RequestError>) -> Vec<u8> {
 }
 
 /// Whether this can be an answer to that.
-fn answers(call: &Call, result: &Result<Response, RequestError>) -> bool {
+fn is_valid_response(call: &Call, result: &Result<Response, RequestError>) -> bool {
     let Ok(response) = result else { return true };
     match call {
         Call::Propose(request) => match response {
@@ -532,11 +553,11 @@ fn answers(call: &Call, result: &Result<Response, RequestError>) -> bool {
             | Response::UserGet(_)
             | Response::UserList(_)
             | Response::RoleGet(_)
-            | Response::RoleList(_) => super::auth::is_asked(request),
+            | Response::RoleList(_) => super::auth::is_auth_request(request),
             _ => false,
         },
         Call::Read(_) | Call::ReadTxn(_) => matches!(response, Response::ReadReady),
-        Call::LocalRead(_) => false,
+        Call::SerializableRead(_) => false,
         Call::Renew(_) => matches!(response, Response::LeaseRenewed { .. }),
         Call::TimeToLive(_) => matches!(response, Response::LeaseTimeToLive(_)),
         Call::Leases => matches!(response, Response::LeaseLeases(_)),
@@ -544,6 +565,6 @@ fn answers(call: &Call, result: &Result<Response, RequestError>) -> bool {
         Call::Checkpoint => matches!(response, Response::Checkpointed(_)),
         Call::Backup => matches!(response, Response::Image(_)),
         Call::Transfer => matches!(response, Response::LeaderTransferred(_)),
-        Call::Change(_) => matches!(response, Response::Members(_)),
+        Call::ChangeMembers(_) => matches!(response, Response::Members(_)),
     }
 }

@@ -8,13 +8,13 @@ use std::fmt;
 use quorate_core::checkpoint::DATABASE;
 use quorate_core::types::MemberId;
 
-use super::machine::LogStage;
-use super::{Doing, Event, World};
+use super::machine::WalStage;
+use super::{Event, ProcessEvent, World};
 use crate::check::{Facts, Violation, durability, show, snapshot, state};
 
 /// What a step of a run was, as far as that tells which code has run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Occasion {
+pub enum StepKind {
     /// A process began, and read its disk.
     Start,
     /// A node took its inputs.
@@ -36,7 +36,7 @@ pub enum Occasion {
 }
 
 /// With the function of the core that was called.
-impl fmt::Display for Occasion {
+impl fmt::Display for StepKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Start => "at startup (replica::open, Found::recover)",
@@ -59,34 +59,40 @@ impl World {
     }
 
     /// What the next step will be.
-    pub(crate) fn occasion(&self) -> Occasion {
+    pub(crate) fn next_step_kind(&self) -> StepKind {
         match self.queue.peek() {
-            Some(Event::Boot { .. }) => Occasion::Start,
-            Some(Event::Snapshot(_)) => Occasion::Snapshot,
-            Some(Event::Process { member, what, .. }) => match what {
-                Doing::Turn => Occasion::Turn,
-                Doing::Log(LogStage::Finish) if self.machines[member].disk.fails_next_sync() => {
-                    Occasion::FailedSync
+            Some(Event::Boot { .. }) => StepKind::Start,
+            Some(Event::Snapshot(_)) => StepKind::Snapshot,
+            Some(Event::Process {
+                member,
+                event: what,
+                ..
+            }) => match what {
+                ProcessEvent::NodeStep => StepKind::Turn,
+                ProcessEvent::Wal(WalStage::Finish)
+                    if self.machines[member].disk.fails_next_sync() =>
+                {
+                    StepKind::FailedSync
                 }
-                Doing::Log(LogStage::Append) => Occasion::Append,
-                Doing::Log(LogStage::Finish) => Occasion::Sync,
-                Doing::Checkpoint | Doing::Backup(..) => Occasion::Image,
-                Doing::Pull(_) => Occasion::Pull,
-                Doing::Segment(_) | Doing::Compare(_) => Occasion::Other,
+                ProcessEvent::Wal(WalStage::Append) => StepKind::Append,
+                ProcessEvent::Wal(WalStage::Finish) => StepKind::Sync,
+                ProcessEvent::Checkpoint | ProcessEvent::Backup(..) => StepKind::Image,
+                ProcessEvent::ReadWatchStream(_) => StepKind::Pull,
+                ProcessEvent::PreallocateSegment(_) | ProcessEvent::HashQuery(_) => StepKind::Other,
             },
-            _ => Occasion::Other,
+            _ => StepKind::Other,
         }
     }
 
     /// From the disk upwards: what is wrong there explains what is wrong in memory.
     pub(crate) fn inspect(&mut self, member: MemberId) -> Result<(), Violation> {
-        self.inspect_log(member)?;
-        if self.corruption.is_anybody() {
+        self.inspect_wal(member)?;
+        if self.corruption.any_altered() {
             return Ok(());
         }
-        self.inspect_image(member)?;
+        self.inspect_checkpoint(member)?;
         let process = self.machines[&member].process.as_ref();
-        let Some(process) = process.filter(|_| self.rotting() != Some(member)) else {
+        let Some(process) = process.filter(|_| self.member_with_bit_rot() != Some(member)) else {
             return Ok(());
         };
         let (applied, view) = (process.node.applied().0, process.node.view());
@@ -97,22 +103,22 @@ impl World {
         process.node.check_content();
         process.hub.check();
         self.inspect_watches(member)?;
-        self.audit_rules(member)
+        self.audit_auth(member)
     }
 
-    fn inspect_log(&self, member: MemberId) -> Result<(), Violation> {
+    fn inspect_wal(&self, member: MemberId) -> Result<(), Violation> {
         let (disk, shadow) = (&self.machines[&member].disk, self.raft.shadow(member));
         let facts = &mut Facts::new();
         self.raft.check_written(facts, member)?;
-        durability::check_platter(facts, member, disk, &self.log_options(), shadow)
-            .map_err(|it| it.means("a power loss now would lose synced data"))
+        durability::check_power_loss(facts, member, disk, &self.wal_options(), shadow)
+            .map_err(|it| it.with_summary("a power loss now would lose synced data"))
     }
 
     /// The image that a power loss would leave is whole, and not older than the member believes.
-    fn inspect_image(&self, member: MemberId) -> Result<(), Violation> {
+    fn inspect_checkpoint(&self, member: MemberId) -> Result<(), Violation> {
         let disk = &self.machines[&member].disk;
-        let image = disk.durable_image_of(DATABASE).read_file(DATABASE);
-        let loaded = image.clone().map(snapshot::load).transpose();
+        let checkpoint = disk.durable_copy_of(DATABASE).read_file(DATABASE);
+        let loaded = checkpoint.clone().map(snapshot::load).transpose();
         let loaded = loaded.map_err(|error| {
             let detail = format!(
                 "{} would have no valid checkpoint after a power loss: {error}",
@@ -121,23 +127,29 @@ impl World {
             Violation::new("durable.platter", detail)
         })?;
         let found = loaded.as_ref().map_or(0, |(it, _)| it.consistent_index.0);
-        let believed = self.images.of(member);
-        let is_durable = image == disk.read_file(DATABASE);
+        let expected = self.checkpoints.index_of(member);
+        let is_durable = checkpoint == disk.read_file(DATABASE);
         let has_process = self.machines[&member].process.is_some();
-        if found < believed && !(is_durable && has_process) {
+        if found < expected && !(is_durable && has_process) {
             let detail = format!(
                 "{} would revert to an older checkpoint after a power loss: it relies on index \
-                 {believed}, but the durable checkpoint is at index {found}",
+                 {expected}, but the durable checkpoint is at index {found}",
                 show::member(member)
             );
             return Err(Violation::new("durable.platter", detail));
         }
         // A process may have ended between putting an image in its place and saying so.
-        let index = if has_process { believed } else { found };
+        let index = if has_process { expected } else { found };
         let Some(loaded) = loaded.filter(|_| is_durable) else {
             return Ok(());
         };
         let known = (&self.ledger, &self.raft.history);
-        snapshot::Images::default().check_written(&mut Facts::new(), known, member, index, loaded)
+        snapshot::CheckpointChecker::default().check_written(
+            &mut Facts::new(),
+            known,
+            member,
+            index,
+            loaded,
+        )
     }
 }

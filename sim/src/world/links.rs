@@ -8,26 +8,26 @@ use quorate_core::error::RequestError;
 use quorate_core::node::Node;
 use quorate_core::types::{MemberId, Time};
 
-use super::machine::OpenRequest;
+use super::machine::PendingRequest;
 use super::workload::Call;
 use super::{Event, World};
 use crate::check::Violation;
 use crate::check::strict::{self, Voter};
 
 /// How often links are looked at.
-const LOOK_NS: u64 = 100_000_000;
+const POLL_NS: u64 = 100_000_000;
 /// Whoever has been linked for longer is connected (etcd's `HealthInterval`).
 const CONNECTED_AFTER: Duration = Duration::from_secs(5);
 
 /// The links of a member that are up, with the time by its clock at which it heard so.
 #[derive(Debug, Default)]
-pub(super) struct Links {
+pub(super) struct PeerLinks {
     up: BTreeMap<MemberId, Time>,
 }
 
-impl Links {
+impl PeerLinks {
     /// The member takes an input, which may tell it of a link.
-    pub(super) fn note(&mut self, input: &Input, now: Time) {
+    pub(super) fn on_input(&mut self, input: &Input, now: Time) {
         if let Input::PeerActivity { member, is_active } = input {
             match is_active {
                 true => drop(self.up.insert(*member, now)),
@@ -38,11 +38,11 @@ impl Links {
 }
 
 /// Why a member must refuse this request for want of links or of members that have started, if it must.
-pub(super) fn refusal(
+pub(super) fn expected_rejection(
     member: MemberId,
     request: &Request,
     node: &Node,
-    links: &Links,
+    links: &PeerLinks,
     now: Time,
 ) -> Option<RequestError> {
     let Request::ChangeMembers(change) = request else {
@@ -60,53 +60,53 @@ pub(super) fn refusal(
             is_connected: is_self || since.is_some_and(|it| now.since(*it) > CONNECTED_AFTER),
         }
     });
-    strict::refusal(change, &voters.collect::<Vec<_>>())
+    strict::expected_rejection(change, &voters.collect::<Vec<_>>())
 }
 
 impl World {
     /// Tells each member which links have come up or gone down since the last look.
-    pub(super) fn look_at_links(&mut self) {
-        let runs = |member: &MemberId| {
+    pub(super) fn poll_links(&mut self) {
+        let is_running = |member: &MemberId| {
             let machine = &self.machines[member];
             machine.process.is_some() && !machine.is_paused
         };
-        let running: Vec<_> = self.members().into_iter().filter(runs).collect();
+        let running: Vec<_> = self.members().into_iter().filter(is_running).collect();
         let mut changes = Vec::new();
-        for &asked in &running {
-            let process = self.machines[&asked].process.as_ref();
+        for &observer in &running {
+            let process = self.machines[&observer].process.as_ref();
             let process = process.expect("a running member");
             let status = process.node.status();
             let listed = status.members.iter();
             let listed: BTreeSet<_> = listed.map(|member| MemberId(member.id)).collect();
             let is_up = |other: &MemberId| {
                 let is_cut = |from, to| self.network.is_cut(from, to);
-                let is_linked = !is_cut(asked, *other) && !is_cut(*other, asked);
+                let is_linked = !is_cut(observer, *other) && !is_cut(*other, observer);
                 listed.contains(other) && running.contains(other) && is_linked
             };
-            for &member in self.machines.keys().filter(|other| **other != asked) {
+            for &member in self.machines.keys().filter(|other| **other != observer) {
                 let is_active = is_up(&member);
                 if process.links.up.contains_key(&member) != is_active {
-                    changes.push((asked, Input::PeerActivity { member, is_active }));
+                    changes.push((observer, Input::PeerActivity { member, is_active }));
                 }
             }
         }
-        for (asked, change) in changes {
-            self.give(asked, change);
+        for (observer, change) in changes {
+            self.push_input(observer, change);
         }
-        self.at(self.now_ns + LOOK_NS, Event::Links);
+        self.schedule(self.now_ns + POLL_NS, Event::PollLinks);
     }
 
     /// A member has answered a change of the members.
-    pub(super) fn judge_change_answered(
+    pub(super) fn check_member_change_response(
         &mut self,
         member: MemberId,
-        open: &OpenRequest,
+        open: &PendingRequest,
         result: &Result<Response, RequestError>,
     ) -> Result<(), Violation> {
-        if !self.checks_changes || !matches!(open.call, Call::Change(_)) {
+        if !self.strict_reconfig_check || !matches!(open.call, Call::ChangeMembers(_)) {
             return Ok(());
         }
-        let (expected, refused) = (open.refusal.as_ref(), result.as_ref().err());
-        strict::check_answer(&mut self.facts, member, expected, refused)
+        let (expected, actual) = (open.expected_rejection.as_ref(), result.as_ref().err());
+        strict::check_response(&mut self.facts, member, expected, actual)
     }
 }

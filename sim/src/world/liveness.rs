@@ -1,7 +1,7 @@
 //! The conditions that a cluster must meet after the faults end.
 
 use super::World;
-use super::ending::Stage;
+use super::convergence::Phase;
 use crate::check::show;
 
 /// The leader must stay the same for this many election timeouts.
@@ -9,19 +9,19 @@ const STABLE_ELECTIONS: u64 = 2;
 
 impl World {
     /// Describes the first condition that is not met yet, if any.
-    pub(super) fn missing(&self) -> Option<String> {
-        let Stage::Settling {
-            core,
-            answered,
+    pub(super) fn unmet_condition(&self) -> Option<String> {
+        let Phase::Converging {
+            healed: core,
+            served: answered,
             leader,
             lease,
-            is_core,
+            is_partial: is_core,
             ..
-        } = &self.stage
+        } = &self.phase
         else {
             return None;
         };
-        if !self.are_replaced() {
+        if !self.replacements_done() {
             return Some("a member replacement has not finished".to_owned());
         }
         if self.has_no_space() {
@@ -33,7 +33,7 @@ impl World {
                 show::member(member)
             ));
         }
-        if self.awaits_comparison {
+        if self.awaits_corruption_check {
             return Some("no leader has run the full corruption check".to_owned());
         }
         let last = self.ledger.last();
@@ -49,7 +49,7 @@ impl World {
                     show::member(*member)
                 ));
             }
-            if !self.has_told(*member) {
+            if !self.has_delivered_watch_event(*member) {
                 return Some(format!(
                     "{} has not delivered any watch event",
                     show::member(*member)
@@ -62,7 +62,7 @@ impl World {
                     show::member(*member)
                 ));
             }
-            if let Some((ticket, open)) = process.open.first_key_value() {
+            if let Some((ticket, open)) = process.pending.first_key_value() {
                 return Some(format!(
                     "{} has not responded to request {:x} ({})",
                     show::member(*member),
@@ -78,9 +78,11 @@ impl World {
         }
         let members = self.members();
         let missed = (0..).zip(&self.watchers).find_map(|(number, watcher)| {
-            let place = watcher.place(number, &members);
-            let concerns = place.is_none_or(|member| core.contains(&member));
-            watcher.missing(&self.ledger).filter(|_| concerns)
+            let watched_member = watcher.member(number, &members);
+            let is_relevant = watched_member.is_none_or(|member| core.contains(&member));
+            watcher
+                .unmet_condition(&self.ledger)
+                .filter(|_| is_relevant)
         });
         let stable_ns = STABLE_ELECTIONS * self.options.election().as_nanos() as u64;
         missed.or_else(|| match leader {

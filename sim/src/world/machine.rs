@@ -7,9 +7,9 @@ use quorate_core::auth::Identity;
 use quorate_core::boundary::{Input, RequestIds};
 use quorate_core::checkpoint::Job;
 use quorate_core::error::RequestError;
-use quorate_core::mvcc::Packer;
+use quorate_core::mvcc::Compressor;
 use quorate_core::node::Node;
-use quorate_core::replica::Lender;
+use quorate_core::replica::Offloader;
 use quorate_core::replica::{Replica, Work};
 use quorate_core::types::{Index, MemberId, Ticket, Time};
 use quorate_core::watch::{Hub, StreamId};
@@ -19,10 +19,10 @@ use crate::disk::{DiskFaults, SimDisk};
 use crate::options::Options;
 use crate::random::{Purpose, Stream};
 
-use super::Doing;
-use super::life::Beginning;
-use super::links::Links;
-use super::quota::Before;
+use super::ProcessEvent;
+use super::lifecycle::StartupState;
+use super::links::PeerLinks;
+use super::quota::SizeBeforeStep;
 use super::workload::Call;
 
 /// No disk operation takes longer.
@@ -36,21 +36,21 @@ pub(super) struct Machine {
     pub(super) clock: Clock,
     pub(super) timing: Stream,
     /// Counts the snapshots that it was sent.
-    pub(super) arrivals: u64,
+    pub(super) snapshots_received: u64,
     /// Counts processes; events of an earlier one are void.
-    pub(super) life: u64,
+    pub(super) incarnation: u64,
     pub(super) process: Option<Process>,
     /// What it will start with, once it has compared that with the others.
-    pub(super) beginning: Option<Box<Beginning>>,
+    pub(super) startup: Option<Box<StartupState>>,
     /// It did not start last time, since the others hold other data.
-    pub(super) refuses: bool,
+    pub(super) failed_initial_check: bool,
     /// Its database before the present turn, where there is a quota.
-    pub(super) before: Before,
+    pub(super) size_before_step: SizeBeforeStep,
     pub(super) is_paused: bool,
     /// What would have happened while it stood still.
-    pub(super) deferred: Vec<Doing>,
+    pub(super) deferred: Vec<ProcessEvent>,
     /// Its disk takes so many times as long.
-    pub(super) slowness: u64,
+    pub(super) disk_delay_factor: u64,
     /// Its disk answers nothing before this.
     pub(super) stalled_until_ns: u64,
     /// It stays off whatever happens, until everything heals.
@@ -60,11 +60,11 @@ pub(super) struct Machine {
     /// It did not found the cluster, but joined it.
     pub(super) joins: bool,
     /// How long it stays off when it went off by itself.
-    pub(super) restart: Stream,
+    pub(super) restart_stream: Stream,
     /// Checkpoints written on it.
     pub(super) checkpoints: u64,
     /// The applied index of the last one.
-    pub(super) image_index: u64,
+    pub(super) checkpoint_index: u64,
     /// Snapshots of the leader installed on it.
     pub(super) snapshots: u64,
 }
@@ -75,46 +75,46 @@ pub(super) struct Process {
     pub(super) replica: Replica<SimDisk>,
     pub(super) hub: Hub,
     /// Packs all that is in its store.
-    pub(super) packer: Packer,
+    pub(super) compressor: Compressor,
     /// In runs where its files lend values.
-    pub(super) lender: Option<Lender<SimDisk>>,
+    pub(super) offloader: Option<Offloader<SimDisk>>,
     /// Inputs since the last turn.
     pub(super) inbox: Vec<Input>,
     /// When the next turn is, if it is known.
-    pub(super) turn_at_ns: Option<u64>,
+    pub(super) next_step_ns: Option<u64>,
     /// When turns are queued, that one and others that will find nothing to do.
-    pub(super) turns_queued: Vec<u64>,
+    pub(super) queued_steps_ns: Vec<u64>,
     /// Work for the log's writer.
-    pub(super) log_work: Vec<Work>,
-    pub(super) log_is_busy: bool,
+    pub(super) wal_work: Vec<Work>,
+    pub(super) wal_is_busy: bool,
     /// Copies of the log that its writer is making.
-    pub(super) copies_wanted: usize,
+    pub(super) wal_copies_requested: usize,
     /// Whether its helper makes a segment.
-    pub(super) makes_segment: bool,
+    pub(super) is_preallocating: bool,
     /// The checkpoint that is to be written.
     pub(super) checkpoint: Option<Box<Job>>,
     /// Ids for the requests of clients.
     pub(super) ids: RequestIds,
     /// The entries after the snapshot that its log had when it began.
-    pub(super) log_had: Range<u64>,
+    pub(super) recovered_entries: Range<u64>,
     /// Requests of clients that are not answered.
-    pub(super) open: BTreeMap<Ticket, OpenRequest>,
+    pub(super) pending: BTreeMap<Ticket, PendingRequest>,
     /// Promotions that wait until it has applied what it knew to be committed.
     pub(super) promotions: Vec<Promotion>,
     /// Its links to the others.
-    pub(super) links: Links,
+    pub(super) links: PeerLinks,
     /// Whether it has told its transport where the others are.
-    pub(super) has_told_peers: bool,
+    pub(super) has_reported_peers: bool,
     /// The watcher of each stream.
     pub(super) streams: BTreeMap<StreamId, usize>,
     /// The highest revision that a local read has shown.
-    pub(super) revision_shown: i64,
+    pub(super) last_read_revision: i64,
     /// The applied index before the present turn.
     pub(super) applied_before: u64,
     /// Whether it led before the present turn.
-    pub(super) led_before: bool,
+    pub(super) was_leader: bool,
     /// Whether its disk was repaired under it: it may have read, and kept, what was wrong.
-    pub(super) saw_damage: bool,
+    pub(super) was_corrupted: bool,
 }
 
 /// A learner is to become a voter.
@@ -128,33 +128,33 @@ pub(super) struct Promotion {
 
 /// A request of a client that is not answered yet.
 #[derive(Clone, Debug)]
-pub(super) struct OpenRequest {
+pub(super) struct PendingRequest {
     pub(super) client: usize,
     pub(super) operation: u64,
     pub(super) call: Call,
     /// The last committed index when it came.
-    pub(super) floor: u64,
+    pub(super) commit_at_arrival: u64,
     /// The user that asks.
-    pub(super) who: Identity,
+    pub(super) identity: Identity,
     /// The newest term that had a leader then.
-    pub(super) led: u64,
+    pub(super) latest_leader_term: u64,
     /// The term in which the member itself led then.
-    pub(super) leads_in: Option<u64>,
+    pub(super) own_leader_term: Option<u64>,
     /// When it came.
-    pub(super) came_ns: u64,
+    pub(super) arrived_ns: u64,
     /// When the node took it, by the member's clock.
-    pub(super) taken: Time,
+    pub(super) handled_at: Time,
     /// How large the database of the member was then, where there is a quota.
     pub(super) size_bytes: u64,
     /// Why the member must refuse this change of the members, if it must.
-    pub(super) refusal: Option<RequestError>,
+    pub(super) expected_rejection: Option<RequestError>,
 }
 
-impl OpenRequest {
+impl PendingRequest {
     /// Whether it is given up when its time is over.
-    pub(super) fn has_patience(&self) -> bool {
+    pub(super) fn has_timeout(&self) -> bool {
         match &self.call {
-            Call::Checkpoint | Call::Backup | Call::Transfer | Call::Change(_) => false,
+            Call::Checkpoint | Call::Backup | Call::Transfer | Call::ChangeMembers(_) => false,
             // Once it is applied, it waits for its rows to go.
             Call::Propose(request) => !request.compaction.is_some_and(|it| it.physical),
             _ => true,
@@ -164,7 +164,7 @@ impl OpenRequest {
 
 /// A step of the log's writer.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum LogStage {
+pub(super) enum WalStage {
     /// Takes all work and writes it.
     Append,
     /// Makes it durable and answers it.
@@ -175,18 +175,18 @@ impl Machine {
     /// Puts everything on the disk right.
     pub(super) fn repair_disk(&mut self) {
         if let Some(process) = &mut self.process {
-            process.saw_damage |= self.disk.is_spoilt();
+            process.was_corrupted |= self.disk.is_corrupted();
         }
         self.disk.repair();
     }
 
     /// Whether the process may find its data to be other than it should be.
-    pub(super) fn may_see_damage(&self) -> bool {
-        let kept = self
+    pub(super) fn may_see_corruption(&self) -> bool {
+        let was_corrupted = self
             .process
             .as_ref()
-            .is_some_and(|process| process.saw_damage);
-        kept || self.disk.is_spoilt()
+            .is_some_and(|process| process.was_corrupted);
+        was_corrupted || self.disk.is_corrupted()
     }
 
     pub(super) fn new(seed: u64, number: u64, options: &Options) -> Self {
@@ -200,29 +200,29 @@ impl Machine {
             },
         );
         if let Some(point) = options.crash_point.filter(|it| it.member == number) {
-            disk.set_fuse(point.operation);
+            disk.set_crash_point(point.operation);
         }
         Self {
             number,
             disk,
-            clock: Clock::draw(seed, number, options.clocks.rate_ppm),
+            clock: Clock::sample(seed, number, options.clocks.rate_ppm),
             timing: Stream::new(seed, Purpose::DiskTiming, number),
-            arrivals: 0,
-            life: 0,
+            snapshots_received: 0,
+            incarnation: 0,
             process: None,
-            beginning: None,
-            refuses: false,
-            before: Before::default(),
+            startup: None,
+            failed_initial_check: false,
+            size_before_step: SizeBeforeStep::default(),
             is_paused: false,
             deferred: Vec::new(),
-            slowness: 1,
+            disk_delay_factor: 1,
             stalled_until_ns: 0,
             is_off: false,
             is_lost: false,
             joins: false,
-            restart: Stream::new(seed, Purpose::Restart, number),
+            restart_stream: Stream::new(seed, Purpose::Restart, number),
             checkpoints: 0,
-            image_index: 0,
+            checkpoint_index: 0,
             snapshots: 0,
         }
     }
@@ -231,17 +231,17 @@ impl Machine {
     pub(super) fn disk_done_ns(
         &mut self,
         now_ns: u64,
-        usual_ns: u64,
+        typical_ns: u64,
         stall_ppm: u32,
     ) -> (u64, bool) {
         let stalls = self.timing.chance(stall_ppm);
-        let slowness = if stalls {
-            self.slowness.max(100)
+        let delay_factor = if stalls {
+            self.disk_delay_factor.max(100)
         } else {
-            self.slowness
+            self.disk_delay_factor
         };
-        let takes_ns = (self.timing.with_tail(usual_ns) * slowness).min(DISK_NS_MAX);
+        let duration_ns = (self.timing.with_tail(typical_ns) * delay_factor).min(DISK_NS_MAX);
         let begins_ns = now_ns.max(self.stalled_until_ns);
-        (begins_ns + takes_ns, stalls || begins_ns > now_ns)
+        (begins_ns + duration_ns, stalls || begins_ns > now_ns)
     }
 }

@@ -10,33 +10,33 @@
 //!     └────────────────── later events ────────────────────┴─────────────┘            oracles look on everywhere
 //! ```
 
-mod altering;
 mod auth;
 mod backups;
+mod bit_rot;
 mod bulk;
+mod checks;
 mod clients;
-mod comparing;
-mod ending;
+mod compression;
+mod convergence;
+mod coverage;
+mod data_corruption;
 mod faults;
+mod hash_queries;
 mod inspection;
-mod judging;
-mod life;
+mod lifecycle;
 mod links;
 mod liveness;
 mod machine;
-mod packing;
-mod points;
+mod node_step;
 mod queue;
-mod quorum_lost;
+mod quorum_loss;
 mod quota;
-mod reading;
+mod reads;
+mod recording;
 mod replace;
-mod rotting;
 mod sessions;
 mod snapshots;
 mod storage;
-mod telling;
-mod turn;
 mod watchers;
 mod workload;
 
@@ -50,7 +50,6 @@ use quorate_core::member::cluster_id;
 use quorate_core::policy::Policies;
 use quorate_core::types::{ClusterId, MemberId, Revision};
 
-use crate::by_member::ByMember;
 use crate::check::corruption::Corruption;
 use crate::check::history::Recorder;
 use crate::check::lease::Leases;
@@ -65,6 +64,7 @@ use crate::decisions;
 use crate::initial_members::initial_members;
 pub(crate) use crate::initial_members::name;
 use crate::load::{Load, Work};
+use crate::member_map::MemberMap;
 use crate::model::Model;
 use crate::names::NameHasher;
 use crate::network::{Delivery, Network, NetworkCounts};
@@ -73,23 +73,24 @@ use crate::random::{Purpose, Stream};
 use crate::record;
 use crate::trace::{Trace, TraceHash, line};
 
+pub use crate::compat::world::*;
 use clients::Client;
-use comparing::{Question, Step};
-use ending::Stage;
+use convergence::Phase;
+use coverage::CoverageState;
 use faults::FaultState;
-pub use inspection::Occasion;
-use machine::{LogStage, Machine};
-use points::Remembered;
-use queue::Queue;
+use hash_queries::{HashQuery, HashQueryStep};
+pub use inspection::StepKind;
+use machine::{Machine, WalStage};
+use queue::EventQueue;
 use replace::Replacement;
-use snapshots::Parcel;
+use snapshots::SnapshotTransfer;
 use watchers::Watcher;
 
 /// Events that a run may have; a run with more is one that does not end.
 const EVENTS_MAX: u64 = 3_000_000;
 
 /// Runs in which changes of the members are checked as servers do by default, in a million.
-const CHECKED_CHANGES_PPM: u32 = 600_000;
+const STRICT_RECONFIG_PPM: u32 = 600_000;
 
 /// One run.
 pub struct World {
@@ -97,61 +98,61 @@ pub struct World {
     options: Options,
     policies: Policies,
     now_ns: u64,
-    queue: Queue<Event>,
+    queue: EventQueue<Event>,
     cluster: ClusterId,
     /// The first members, as each of them is told.
-    founders: Vec<MemberRecord>,
-    machines: ByMember<Machine>,
+    initial_members: Vec<MemberRecord>,
+    machines: MemberMap<Machine>,
     network: Network,
     clients: Vec<Client>,
     watchers: Vec<Watcher>,
     /// Members that are gone, and what becomes of their places.
     replacements: Vec<Replacement>,
     /// How often the members have changed.
-    changes_seen: usize,
+    membership_changes_seen: usize,
     /// The operator who looks after the quota, and the members that have still to raise the alarm.
-    operator: Stream,
+    operator_stream: Stream,
     owes_alarm: BTreeSet<MemberId>,
     /// Hashes that members wait for, and how many they ever asked for.
-    questions: BTreeMap<u64, Question>,
-    questions_asked: u64,
-    comparing: Stream,
+    hash_queries: BTreeMap<u64, HashQuery>,
+    hash_query_count: u64,
+    hash_query_stream: Stream,
     /// Whether a leader has still to have everything compared before the cluster counts as one that works.
-    awaits_comparison: bool,
+    awaits_corruption_check: bool,
     /// How long clients take to have a backup.
-    backups: Stream,
+    backup_stream: Stream,
     /// Room for the inputs and outputs of a turn, which has nothing between two of them.
     inputs: Vec<Input>,
     outputs: Vec<Output>,
-    stage: Stage,
+    phase: Phase,
     /// How often it was to settle.
-    settled: i64,
+    convergence_rounds: i64,
     faults: Vec<FaultState>,
     /// Faults whose beginning or end waits for something.
-    awaited: Vec<usize>,
+    conditional_faults: Vec<usize>,
     /// The last member, and its life, of which a borrowed value has rotted.
-    rotted: Option<(MemberId, u64)>,
+    rotted_process: Option<(MemberId, u64)>,
     /// Draws which members heal first.
-    healing: Stream,
-    audit: Stream,
+    heal_stream: Stream,
+    audit_stream: Stream,
     /// Draws which images are looked into.
-    image_audit: Stream,
+    checkpoint_audit_stream: Stream,
     /// What the oracles know.
     raft: Raft,
     ledger: Ledger,
     hashes: Hashes,
     /// Where the image of each member is, and what images held.
-    images: purging::Images,
-    snapshots: snapshot::Images,
+    checkpoints: purging::CheckpointIndexes,
+    snapshots: snapshot::CheckpointChecker,
     corruption: Corruption,
     locks: Locks,
     leases: Leases,
     /// Whether leaders note in the log how much of long leases is left.
-    notes_leases: bool,
+    lease_checkpoints: bool,
     /// Whether members refuse changes of the members for which too few of them are connected.
-    checks_changes: bool,
+    strict_reconfig_check: bool,
     recorder: Recorder,
-    remembered: Remembered,
+    coverage: CoverageState,
     facts: Facts,
     /// Nothing depends on its order.
     counts: HashMap<&'static str, u64, BuildHasherDefault<NameHasher>>,
@@ -181,21 +182,21 @@ enum Event {
     /// A message arrives.
     Deliver(Delivery),
     /// A snapshot arrives.
-    Snapshot(Box<Parcel>),
+    Snapshot(Box<SnapshotTransfer>),
     /// Something happens in a process; void when that process is gone.
     Process {
         member: MemberId,
-        life: u64,
-        what: Doing,
+        incarnation: u64,
+        event: ProcessEvent,
     },
     /// A machine without a process gets one.
-    Boot { member: MemberId, life: u64 },
+    Boot { member: MemberId, incarnation: u64 },
     /// A client acts.
-    ClientActs(usize),
+    ClientStarts(usize),
     /// A client's request arrives at a member.
-    ClientCalls { client: usize, operation: u64 },
+    RequestArrives { client: usize, operation: u64 },
     /// A client has waited long enough.
-    ClientGivesUp { client: usize, operation: u64 },
+    ClientTimesOut { client: usize, operation: u64 },
     /// A watcher connects.
     WatcherConnects(usize),
     /// A fault of the plan begins.
@@ -205,36 +206,36 @@ enum Event {
     /// It ends.
     FaultEnds(usize),
     /// Members are told which links are up.
-    Links,
+    PollLinks,
     /// An operator goes on with a replacement.
     Replace(usize),
     /// The operator looks.
-    Operate,
+    OperatorStep,
     /// Hashes are asked for.
-    Compare(Box<Step>),
+    HashQuery(Box<HashQueryStep>),
     /// A damaged disk is repaired.
-    Repair { member: MemberId, life: u64 },
+    Repair { member: MemberId, incarnation: u64 },
     /// Load and faults end; what follows is judged by whether it heals.
     Heal,
     /// Looks whether it has healed.
-    Settle,
+    CheckConvergence,
 }
 
 /// What happens in a process.
 #[derive(Debug)]
-enum Doing {
+enum ProcessEvent {
     /// The node takes its inbox.
-    Turn,
+    NodeStep,
     /// The log's writer goes on.
-    Log(LogStage),
+    Wal(WalStage),
     /// The next segment is made.
-    Segment(quorate_core::wal::SegmentOrder),
+    PreallocateSegment(quorate_core::wal::SegmentRequest),
     /// The checkpoint is written.
     Checkpoint,
     /// A watcher reads its stream.
-    Pull(usize),
+    ReadWatchStream(usize),
     /// Hashes are asked for.
-    Compare(Box<Step>),
+    HashQuery(Box<HashQueryStep>),
     /// A client has the rest of its backup, which was begun when this was compacted.
     Backup(SharedJob, Revision),
 }
@@ -242,64 +243,65 @@ enum Doing {
 impl World {
     /// The run of a seed with these options, before its first event.
     pub fn new(seed: u64, options: Options, verbose: bool) -> Self {
-        let founders = initial_members(options.members);
-        let ids: Vec<_> = founders.iter().map(|member| member.id).collect();
+        let members = initial_members(options.members);
+        let ids: Vec<_> = members.iter().map(|member| member.id).collect();
         let ttl_min = lease::Config::new(options.tick, options.election_ticks, false).ttl_min;
-        let notes_leases = Stream::new(seed, Purpose::Options, 2).chance(500_000);
+        let lease_checkpoints = Stream::new(seed, Purpose::Options, 2).chance(500_000);
         let machines = (1..)
             .zip(&ids)
             .map(|(number, &id)| (id, Machine::new(seed, number, &options)));
         let mut world = Self {
             now_ns: 0,
-            queue: Queue::default(),
+            queue: EventQueue::default(),
             cluster: cluster_id(&ids),
             machines: machines.collect(),
             network: Network::new(seed, options.network),
             clients: clients(seed, &options.load),
             watchers: watchers(seed, &options.load),
             replacements: Vec::new(),
-            changes_seen: 0,
-            operator: Stream::new(seed, Purpose::Operator, 1),
+            membership_changes_seen: 0,
+            operator_stream: Stream::new(seed, Purpose::Operator, 1),
             owes_alarm: BTreeSet::new(),
-            questions: BTreeMap::new(),
-            questions_asked: 0,
-            comparing: Stream::new(seed, Purpose::Compare, 1),
-            awaits_comparison: false,
-            backups: Stream::new(seed, Purpose::Backup, 1),
+            hash_queries: BTreeMap::new(),
+            hash_query_count: 0,
+            hash_query_stream: Stream::new(seed, Purpose::Compare, 1),
+            awaits_corruption_check: false,
+            backup_stream: Stream::new(seed, Purpose::Backup, 1),
             inputs: Vec::new(),
             outputs: Vec::new(),
-            stage: Stage::Safety,
-            settled: 0,
+            phase: Phase::FaultInjection,
+            convergence_rounds: 0,
             faults: (0..options.plan.len())
                 .map(|number| FaultState::new(seed, number))
                 .collect(),
-            awaited: Vec::new(),
-            rotted: None,
-            healing: Stream::new(seed, Purpose::Heal, 0),
-            audit: Stream::new(seed, Purpose::Audit, 0),
-            image_audit: Stream::new(seed, Purpose::Audit, 2),
+            conditional_faults: Vec::new(),
+            rotted_process: None,
+            heal_stream: Stream::new(seed, Purpose::Heal, 0),
+            audit_stream: Stream::new(seed, Purpose::Audit, 0),
+            checkpoint_audit_stream: Stream::new(seed, Purpose::Audit, 2),
             raft: Raft::new(&ids, ids.len() as u64),
             ledger: Ledger::new(Model::new(ttl_min)),
             hashes: Hashes::default(),
-            images: purging::Images::default(),
-            snapshots: snapshot::Images::default(),
+            checkpoints: purging::CheckpointIndexes::default(),
+            snapshots: snapshot::CheckpointChecker::default(),
             corruption: Corruption::default(),
             locks: Locks::default(),
-            leases: leases(&options, notes_leases),
-            notes_leases,
-            checks_changes: Stream::new(seed, Purpose::Options, 3).chance(CHECKED_CHANGES_PPM),
+            leases: leases(&options, lease_checkpoints),
+            lease_checkpoints,
+            strict_reconfig_check: Stream::new(seed, Purpose::Options, 3)
+                .chance(STRICT_RECONFIG_PPM),
             recorder: Recorder::default(),
-            remembered: Remembered::default(),
+            coverage: CoverageState::default(),
             facts: Facts::new(),
             counts: HashMap::default(),
             trace: Trace::new(verbose),
             seed,
             options,
             policies: Policies::default(),
-            founders,
+            initial_members: members,
         };
-        world.tell_beginning();
-        world.schedule_beginning(&ids);
+        world.record_start();
+        world.schedule_initial_events(&ids);
         world
     }
 
@@ -323,15 +325,15 @@ impl World {
     /// The same for as long as `goes_on` says so, which is asked before each step.
     pub(crate) fn run_while(
         &mut self,
-        mut goes_on: impl FnMut(&mut Self) -> bool,
+        mut should_continue: impl FnMut(&mut Self) -> bool,
     ) -> Option<Violation> {
-        while goes_on(self) {
+        while should_continue(self) {
             decisions::on_event(self.trace.events());
             match self.step() {
                 Ok(true) => {}
                 // What clients heard of altered data is no history of one store.
-                Ok(false) if self.corruption.is_anybody() => return None,
-                Ok(false) => return self.judge_history().err(),
+                Ok(false) if self.corruption.any_altered() => return None,
+                Ok(false) => return self.check_client_history().err(),
                 Err(violation) => return Some(violation),
             }
         }
@@ -340,11 +342,11 @@ impl World {
 
     /// What it came to.
     pub(crate) fn finish(mut self, violation: Option<Violation>) -> Outcome {
-        self.count_by_kind();
+        self.collect_fault_counts();
         // A run that fails has judged nothing yet.
-        let unjudged = self.recorder.take();
-        if !unjudged.0.is_empty() {
-            record::add(|record| record.registers = unjudged);
+        let unchecked = self.recorder.take();
+        if !unchecked.0.is_empty() {
+            record::add(|record| record.registers = unchecked);
         }
         Outcome {
             hash: self.trace.hash(),
@@ -357,7 +359,7 @@ impl World {
     }
 
     /// Adds what the network and the disks have counted.
-    fn count_by_kind(&mut self) {
+    fn collect_fault_counts(&mut self) {
         let NetworkCounts {
             lost,
             cut,
@@ -390,28 +392,37 @@ impl World {
         }
     }
 
-    fn schedule_beginning(&mut self, ids: &[MemberId]) {
+    fn schedule_initial_events(&mut self, ids: &[MemberId]) {
         for &member in ids {
-            self.at(0, Event::Boot { member, life: 0 });
+            self.schedule(
+                0,
+                Event::Boot {
+                    member,
+                    incarnation: 0,
+                },
+            );
         }
         for client in 0..self.clients.len() {
-            let pause_ns = self.clients[client].pause_ns();
-            self.at(pause_ns, Event::ClientActs(client));
+            let pause_ns = self.clients[client].think_time_ns();
+            self.schedule(pause_ns, Event::ClientStarts(client));
         }
         for watcher in 0..self.watchers.len() {
-            self.at(
+            self.schedule(
                 self.options.election().as_nanos() as u64,
                 Event::WatcherConnects(watcher),
             );
         }
         self.schedule_plan();
         if self.options.quota_room_bytes.is_some() {
-            self.at(self.options.election().as_nanos() as u64, Event::Operate);
+            self.schedule(
+                self.options.election().as_nanos() as u64,
+                Event::OperatorStep,
+            );
         }
-        if self.checks_changes {
-            self.at(0, Event::Links);
+        if self.strict_reconfig_check {
+            self.schedule(0, Event::PollLinks);
         }
-        self.at(self.options.safety_ns, Event::Heal);
+        self.schedule(self.options.safety_ns, Event::Heal);
     }
 
     /// One event. `false` when the run is over.
@@ -430,8 +441,8 @@ impl World {
                 format!("the run did not finish within {EVENTS_MAX} events"),
             ));
         }
-        match self.rotting() {
-            Some(member) => self.handle_beside_rot(member, event),
+        match self.member_with_bit_rot() {
+            Some(member) => self.handle_with_bit_rot(member, event),
             None => self.handle(event),
         }
     }
@@ -439,58 +450,82 @@ impl World {
     fn handle(&mut self, event: Event) -> Result<bool, Violation> {
         match event {
             Event::Deliver(delivery) => self.on_delivery(delivery),
-            Event::Snapshot(parcel) => self.on_snapshot(*parcel)?,
-            Event::Process { member, life, what } => self.on_process(member, life, what)?,
-            Event::Boot { member, life } => self.boot(member, life)?,
-            Event::ClientActs(client) => self.client_acts(client),
-            Event::ClientCalls { client, operation } => self.client_calls(client, operation)?,
-            Event::ClientGivesUp { client, operation } => {
-                self.client_gives_up(client, operation)?;
+            Event::Snapshot(transfer) => self.on_snapshot(*transfer)?,
+            Event::Process {
+                member,
+                incarnation,
+                event: process_event,
+            } => self.on_process(member, incarnation, process_event)?,
+            Event::Boot {
+                member,
+                incarnation,
+            } => self.boot(member, incarnation)?,
+            Event::ClientStarts(client) => self.start_client_operation(client),
+            Event::RequestArrives { client, operation } => {
+                self.on_request_arrival(client, operation)?
+            }
+            Event::ClientTimesOut { client, operation } => {
+                self.on_client_timeout(client, operation)?;
             }
             Event::WatcherConnects(watcher) => self.watcher_connects(watcher),
             Event::FaultBegins(fault) => self.begin_fault(fault)?,
             Event::FaultSteps(fault) => self.step_fault(fault)?,
             Event::FaultEnds(fault) => self.end_fault(fault),
-            Event::Links => self.look_at_links(),
-            Event::Replace(number) => self.replace(number)?,
-            Event::Operate => self.operate()?,
-            Event::Compare(step) => self.compare(*step)?,
-            Event::Repair { member, life } => self.repair(member, life),
+            Event::PollLinks => self.poll_links(),
+            Event::Replace(number) => self.advance_replacement(number)?,
+            Event::OperatorStep => self.run_operator()?,
+            Event::HashQuery(step) => self.advance_hash_query(*step)?,
+            Event::Repair {
+                member,
+                incarnation,
+            } => self.repair(member, incarnation),
             Event::Heal => self.heal()?,
-            Event::Settle => return self.settle(),
+            Event::CheckConvergence => return self.poll_convergence(),
         }
         Ok(true)
     }
 
-    fn on_process(&mut self, member: MemberId, life: u64, what: Doing) -> Result<(), Violation> {
+    fn on_process(
+        &mut self,
+        member: MemberId,
+        incarnation: u64,
+        event: ProcessEvent,
+    ) -> Result<(), Violation> {
         let machine = self.machines.get_mut(&member).expect("a member");
-        if machine.life != life || machine.process.is_none() {
+        if machine.incarnation != incarnation || machine.process.is_none() {
             return Ok(());
         }
         if machine.is_paused {
-            machine.deferred.push(what);
+            machine.deferred.push(event);
             return Ok(());
         }
-        match what {
-            Doing::Turn => self.turn(member),
-            Doing::Log(stage) => self.log_goes_on(member, stage),
-            Doing::Segment(order) => self.make_segment(member, &order),
-            Doing::Checkpoint => self.write_checkpoint(member),
-            Doing::Pull(watcher) => self.pull(member, watcher),
-            Doing::Compare(step) => self.compare(*step),
-            Doing::Backup(job, compacted) => self.end_backup(member, &job, compacted),
+        match event {
+            ProcessEvent::NodeStep => self.step_node(member),
+            ProcessEvent::Wal(stage) => self.run_wal_stage(member, stage),
+            ProcessEvent::PreallocateSegment(order) => self.preallocate_segment(member, &order),
+            ProcessEvent::Checkpoint => self.write_checkpoint(member),
+            ProcessEvent::ReadWatchStream(watcher) => self.read_watch_stream(member, watcher),
+            ProcessEvent::HashQuery(step) => self.advance_hash_query(*step),
+            ProcessEvent::Backup(job, compacted) => self.end_backup(member, &job, compacted),
         }
     }
 
     /// Queues an event.
-    fn at(&mut self, at_ns: u64, event: Event) {
+    fn schedule(&mut self, at_ns: u64, event: Event) {
         self.queue.push(at_ns.max(self.now_ns), event);
     }
 
     /// Queues something in the present process of a member.
-    fn in_process(&mut self, at_ns: u64, member: MemberId, what: Doing) {
-        let life = self.machines[&member].life;
-        self.at(at_ns, Event::Process { member, life, what });
+    fn schedule_in_process(&mut self, at_ns: u64, member: MemberId, event: ProcessEvent) {
+        let incarnation = self.machines[&member].incarnation;
+        self.schedule(
+            at_ns,
+            Event::Process {
+                member,
+                incarnation,
+                event,
+            },
+        );
     }
 
     fn count(&mut self, kind: &'static str) {
@@ -498,23 +533,23 @@ impl World {
     }
 
     /// Notes what happened at a member.
-    fn note(&mut self, kind: &'static str, member: MemberId, detail: u64) {
+    fn trace_member_event(&mut self, kind: &'static str, member: MemberId, detail: u64) {
         let digest = kind
             .bytes()
             .fold(0_u64, |sum, byte| sum.wrapping_mul(31) + u64::from(byte));
         self.trace
             .event(self.now_ns, &[digest, member.0, detail], &[], || {
-                let (what, details) = record::words::note(kind, detail);
-                line(&name(member), what, details)
+                let (description, details) = record::summary::note(kind, detail);
+                line(&name(member), description, details)
             });
-        self.tell_note(kind, member, detail);
+        self.record_member_event(kind, member, detail);
     }
 
     /// All members, without those that are gone for good.
     pub(crate) fn members(&self) -> Vec<MemberId> {
-        let is_there = |(_, machine): &(&MemberId, &Machine)| !machine.is_lost;
-        let there = self.machines.iter().filter(is_there);
-        there.map(|(member, _)| *member).collect()
+        let is_present = |(_, machine): &(&MemberId, &Machine)| !machine.is_lost;
+        let present = self.machines.iter().filter(is_present);
+        present.map(|(member, _)| *member).collect()
     }
 
     /// The member that leads, if one says so; the one of the highest term if several do.
@@ -536,11 +571,13 @@ impl World {
 }
 
 /// How leases are judged: more closely where notes of what is left are all that a new leader needs.
-fn leases(options: &Options, are_noted: bool) -> Leases {
+fn leases(options: &Options, lease_checkpoints: bool) -> Leases {
     let election_ns = options.election().as_nanos() as u64;
-    let ends_well = !options.core_first && !options.final_power_loss;
-    match are_noted {
-        true => Leases::noted((options.goes_well() && ends_well).then_some(election_ns)),
+    let has_fault_free_ending = !options.core_first && !options.final_power_loss;
+    match lease_checkpoints {
+        true => Leases::with_checkpoints(
+            (options.is_fault_free() && has_fault_free_ending).then_some(election_ns),
+        ),
         false => Leases::default(),
     }
 }

@@ -7,37 +7,37 @@ use std::collections::BinaryHeap;
 
 /// A queue of events.
 #[derive(Debug)]
-pub(super) struct Queue<E> {
+pub(super) struct EventQueue<E> {
     /// (time, number, slot), the first on top.
     heap: BinaryHeap<Reverse<(u64, u64, u32)>>,
     /// The events; an empty slot is one of `free`.
     slots: Vec<Option<E>>,
     free: Vec<u32>,
     /// Counts events.
-    queued: u64,
+    sequence: u64,
 }
 
-impl<E> Default for Queue<E> {
+impl<E> Default for EventQueue<E> {
     fn default() -> Self {
         Self {
             heap: BinaryHeap::new(),
             slots: Vec::new(),
             free: Vec::new(),
-            queued: 0,
+            sequence: 0,
         }
     }
 }
 
-impl<E> Queue<E> {
+impl<E> EventQueue<E> {
     /// Adds an event.
     pub(super) fn push(&mut self, at_ns: u64, event: E) {
-        self.queued += 1;
+        self.sequence += 1;
         let slot = self.free.pop().unwrap_or_else(|| {
             self.slots.push(None);
             u32::try_from(self.slots.len() - 1).expect("far fewer events wait")
         });
         self.slots[slot as usize] = Some(event);
-        self.heap.push(Reverse((at_ns, self.queued, slot)));
+        self.heap.push(Reverse((at_ns, self.sequence, slot)));
     }
 
     /// The first event.
@@ -60,8 +60,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn events_come_by_time_and_then_as_they_were_queued() {
-        let mut queue = Queue::default();
+    fn events_pop_by_time_then_insertion_order() {
+        let mut queue = EventQueue::default();
         for (at_ns, event) in [(5, "c"), (1, "a"), (5, "d"), (3, "b")] {
             queue.push(at_ns, event);
         }

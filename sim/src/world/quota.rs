@@ -13,26 +13,26 @@ use quorate_core::types::{MemberId, Revision};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 
-use super::ending::Stage;
-use super::machine::OpenRequest;
+use super::convergence::Phase;
+use super::machine::PendingRequest;
 use super::workload::{Call, delete, key, propose};
 use super::{Event, World};
-use crate::check::quota::{self, Room};
+use crate::check::quota::{self, QuotaUsage};
 use crate::check::{Violation, show};
 
 /// The client that the operator is.
 pub(super) const OPERATOR: usize = usize::MAX - 1;
 
 /// How long he waits before he looks again, about.
-const LOOK_NS: u64 = 150_000_000;
+const POLL_NS: u64 = 150_000_000;
 /// Room that there must be before he ends the alarm.
-const ROOM_BYTES: u64 = 4_000;
+const MIN_FREE_BYTES: u64 = 4_000;
 /// The rows of an entry take no more than this beside twice its length.
 const ROW_BYTES_MAX: u64 = 4096;
 
 /// A member's database before the present turn.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Before {
+pub(super) struct SizeBeforeStep {
     bytes: u64,
     compacted: Revision,
     /// Whether it may have lost rows since.
@@ -43,12 +43,12 @@ impl World {
     /// The quota in bytes, as members are told; -1 is none.
     pub(super) fn quota_bytes(&self) -> i64 {
         let empty_bytes = Store::new().size_bytes();
-        let room = self.options.quota_room_bytes;
-        room.map_or(-1, |room| (empty_bytes + room) as i64)
+        let free_bytes = self.options.quota_room_bytes;
+        free_bytes.map_or(-1, |free_bytes| (empty_bytes + free_bytes) as i64)
     }
 
     /// Whether a member must refuse a request before it proposes it; then it raises the alarm.
-    pub(super) fn refuse_by_quota(
+    pub(super) fn reject_over_quota(
         &mut self,
         member: MemberId,
         call: &Call,
@@ -56,8 +56,8 @@ impl World {
         let Call::Propose(request) = call else {
             return Ok(false);
         };
-        let is_judged = matches!(self.stage, Stage::Suspecting { .. });
-        if self.options.quota_room_bytes.is_none() || is_judged {
+        let is_detecting_corruption = matches!(self.phase, Phase::DetectingCorruption { .. });
+        if self.options.quota_room_bytes.is_none() || is_detecting_corruption {
             return Ok(false);
         }
         let size_bytes = self.size_of(member).expect("a running member");
@@ -66,19 +66,19 @@ impl World {
         }
         self.count("refused: over the quota");
         let (member_id, action) = (member.0, AlarmAction::Activate);
-        self.ask(
+        self.submit(
             member,
             OPERATOR,
             self.now_ns,
-            switch_alarm(member_id, action),
+            no_space_alarm_call(member_id, action),
         )?;
         Ok(true)
     }
 
     /// How large the database of a running member is, where that matters.
     pub(super) fn size_for_quota(&self, member: MemberId) -> u64 {
-        let matters = self.options.quota_room_bytes.is_some();
-        let size = matters.then(|| self.size_of(member));
+        let has_quota = self.options.quota_room_bytes.is_some();
+        let size = has_quota.then(|| self.size_of(member));
         size.flatten().unwrap_or_default()
     }
 
@@ -88,14 +88,14 @@ impl World {
     }
 
     /// Before a turn of a member: how large its database is.
-    pub(super) fn note_size(&mut self, member: MemberId) {
+    pub(super) fn save_size_before_step(&mut self, member: MemberId) {
         if self.options.quota_room_bytes.is_none() {
             return;
         }
         let machine = self.machines.get_mut(&member).expect("a member");
         let node = &machine.process.as_ref().expect("a running member").node;
         let view = node.view();
-        machine.before = Before {
+        machine.size_before_step = SizeBeforeStep {
             bytes: view.size_bytes(),
             compacted: view.compact_revision(),
             may_have_shrunk: node.counts().is_compacting,
@@ -103,7 +103,7 @@ impl World {
     }
 
     /// After its flush: whether it can have lost rows in the turn.
-    pub(super) fn note_shrinking(&mut self, member: MemberId, outputs: &[Output]) {
+    pub(super) fn track_shrinking(&mut self, member: MemberId, outputs: &[Output]) {
         if self.options.quota_room_bytes.is_none() {
             return;
         }
@@ -111,46 +111,46 @@ impl World {
         let view = machine.process.as_ref().expect("it runs").node.view();
         let is_install =
             |output: &Output| matches!(output, Output::Write(write) if write.install.is_some());
-        let before = &mut machine.before;
+        let before = &mut machine.size_before_step;
         before.may_have_shrunk |=
             view.compact_revision() != before.compacted || outputs.iter().any(is_install);
     }
 
     /// A request through the log is answered with success.
-    pub(super) fn judge_room(
+    pub(super) fn check_write_within_quota(
         &mut self,
         member: MemberId,
-        open: &OpenRequest,
+        open: &PendingRequest,
         request: &pb::InternalRaftRequest,
     ) -> Result<(), Violation> {
         // A member that is asked whether it refuses in a corrupt cluster is asked over the quota, too.
-        let is_judged = matches!(self.stage, Stage::Suspecting { .. });
-        if self.options.quota_room_bytes.is_none() || is_judged {
+        let is_detecting_corruption = matches!(self.phase, Phase::DetectingCorruption { .. });
+        if self.options.quota_room_bytes.is_none() || is_detecting_corruption {
             return Ok(());
         }
-        let before = self.machines[&member].before;
-        let room = Room {
+        let before = self.machines[&member].size_before_step;
+        let room = QuotaUsage {
             quota_bytes: self.quota_bytes() as u64,
             came_bytes: open.size_bytes,
             applied_bytes: (!before.may_have_shrunk).then_some(before.bytes),
         };
-        quota::check_done(&mut self.facts, member, request, room)
+        quota::check_success(&mut self.facts, member, request, room)
     }
 
     /// A member says that there is no space, although the log has done what was asked: it must have been over its quota when
     /// it applied that.
-    pub(super) fn judge_no_space(
+    pub(super) fn check_no_space_error(
         &mut self,
         member: MemberId,
         id: u64,
         request: &pb::InternalRaftRequest,
     ) -> Result<bool, Violation> {
         let indexes = self.ledger.indexes_of(id);
-        let is_done = |index: &u64| {
+        let was_applied = |index: &u64| {
             let committed = self.ledger.get(*index).expect("an index of the ledger");
             matches!(&committed.applied, Some((_, Ok(_))))
         };
-        if self.options.quota_room_bytes.is_none() || !indexes.iter().any(is_done) {
+        if self.options.quota_room_bytes.is_none() || !indexes.iter().any(was_applied) {
             return Ok(false);
         }
         let before = self.raft.position(member).applied;
@@ -162,7 +162,7 @@ impl World {
         let added: u64 = applied
             .map(|it| 2 * it.entry.payload().len() as u64 + ROW_BYTES_MAX)
             .sum();
-        let before = self.machines[&member].before;
+        let before = self.machines[&member].size_before_step;
         let peak = before.bytes.max(view.size_bytes()) + added;
         let quota = self.quota_bytes() as u64;
         quota::check_no_space(&mut self.facts, member, request, peak, quota)?;
@@ -174,20 +174,24 @@ impl World {
     }
 
     /// What a member counts, now and then, beside what it holds.
-    pub(super) fn judge_size(&mut self, member: MemberId, view: &View) -> Result<(), Violation> {
+    pub(super) fn check_reported_size(
+        &mut self,
+        member: MemberId,
+        view: &View,
+    ) -> Result<(), Violation> {
         if self.options.quota_room_bytes.is_none() {
             return Ok(());
         }
         let held = view.range(&crate::check::state::everything());
         let kvs = held.expect("the present can be read").kvs;
-        let room_bytes = self.options.quota_room_bytes.unwrap_or_default();
-        let empty_bytes = self.quota_bytes() as u64 - room_bytes;
+        let free_bytes = self.options.quota_room_bytes.unwrap_or_default();
+        let empty_bytes = self.quota_bytes() as u64 - free_bytes;
         let sizes = (view.size_bytes(), empty_bytes);
         quota::check_size(&mut self.facts, member, sizes, &kvs)
     }
 
     /// NOSPACE stands in the log.
-    pub(super) fn judge_no_space_alarm(&mut self, member: MemberId) -> Result<(), Violation> {
+    pub(super) fn check_no_space_alarm(&mut self, member: MemberId) -> Result<(), Violation> {
         let is_known = self.machines.contains_key(&member);
         let may_be = self.options.quota_room_bytes.is_some() && is_known;
         self.facts.expect("quota.space", may_be, || {
@@ -213,35 +217,37 @@ impl World {
     }
 
     /// The operator looks after the alarm.
-    pub(super) fn operate(&mut self) -> Result<(), Violation> {
-        let after_ns = self.operator.with_tail(LOOK_NS);
-        self.at(self.now_ns + after_ns, Event::Operate);
+    pub(super) fn run_operator(&mut self) -> Result<(), Violation> {
+        let after_ns = self.operator_stream.with_tail(POLL_NS);
+        self.schedule(self.now_ns + after_ns, Event::OperatorStep);
         let alarms = self.ledger.model().alarms();
         let no_space = pb::AlarmType::Nospace as i32;
         let raised: Vec<_> = alarms.iter().filter(|it| it.alarm == no_space).collect();
-        let looked_after: Vec<_> = match &self.stage {
-            Stage::Settling { core, .. } => core.iter().copied().collect(),
+        let members: Vec<_> = match &self.phase {
+            Phase::Converging { healed: core, .. } => core.iter().copied().collect(),
             _ => self.members(),
         };
-        let sizes = looked_after.iter().map(|it| (*it, self.size_of(*it)));
+        let sizes = members.iter().map(|it| (*it, self.size_of(*it)));
         let running: Vec<_> = sizes.filter_map(|(it, size)| Some((it, size?))).collect();
         if raised.is_empty() || running.is_empty() {
             return Ok(());
         }
         let quota = self.quota_bytes() as u64;
-        let is_full = running.iter().any(|(_, size)| size + ROOM_BYTES >= quota);
-        let (asked, _) = *self.operator.pick(&running);
+        let is_full = running
+            .iter()
+            .any(|(_, size)| size + MIN_FREE_BYTES >= quota);
+        let (target, _) = *self.operator_stream.pick(&running);
         let alarm = [pb::AlarmType::None, pb::AlarmType::Nospace][usize::from(is_full)];
-        self.ask(asked, OPERATOR, self.now_ns, list_alarms(alarm))?;
+        self.submit(target, OPERATOR, self.now_ns, list_alarms(alarm))?;
         if !is_full {
             self.count("alarm ended by the operator");
             for alarm in raised {
-                let call = switch_alarm(alarm.member_id, AlarmAction::Deactivate);
-                self.ask(asked, OPERATOR, self.now_ns, call)?;
+                let call = no_space_alarm_call(alarm.member_id, AlarmAction::Deactivate);
+                self.submit(target, OPERATOR, self.now_ns, call)?;
             }
             return Ok(());
         }
-        let call = match self.operator.chance(500_000) {
+        let call = match self.operator_stream.chance(500_000) {
             true => delete_everything(),
             false => {
                 let revision = self.ledger.model().revision();
@@ -249,7 +255,7 @@ impl World {
                 propose(|it| it.compaction = Some(pb::CompactionRequest { revision, physical }))
             }
         };
-        self.ask(asked, OPERATOR, self.now_ns, call)
+        self.submit(target, OPERATOR, self.now_ns, call)
     }
 
     /// Whether members take nothing more for want of space.
@@ -278,7 +284,7 @@ fn list_alarms(alarm: pb::AlarmType) -> Call {
     })
 }
 
-fn switch_alarm(member_id: u64, action: AlarmAction) -> Call {
+fn no_space_alarm_call(member_id: u64, action: AlarmAction) -> Call {
     propose(|it| {
         it.alarm = Some(pb::AlarmRequest {
             action: action as i32,

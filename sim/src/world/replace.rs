@@ -18,14 +18,14 @@ use crate::check::Violation;
 use crate::random::{Purpose, Stream};
 
 /// How long the operator waits before he looks, and asks, again.
-const PATIENCE_NS: u64 = 150_000_000;
+const RETRY_NS: u64 = 150_000_000;
 
 /// How often a removed member is switched off when the operator looks, in a million.
 const SWITCHED_OFF_PPM: u32 = 100_000;
 
 /// A place that another member takes.
 pub(super) struct Replacement {
-    lost: MemberId,
+    old: MemberId,
     new: MemberRecord,
     stream: Stream,
     is_done: bool,
@@ -33,29 +33,31 @@ pub(super) struct Replacement {
 
 impl World {
     /// Counts a run whose members change while something else goes wrong as well.
-    pub(super) fn note_changes(&mut self) {
+    pub(super) fn cover_membership_change(&mut self) {
         let changes = self.raft.history.changes();
-        if std::mem::replace(&mut self.changes_seen, changes) != changes && self.is_struck() {
+        if std::mem::replace(&mut self.membership_changes_seen, changes) != changes
+            && self.has_injected_failure()
+        {
             self.counts.insert("run with changes under faults", 1);
         }
     }
 
     /// Whether no member is being replaced.
-    pub(super) fn are_replaced(&self) -> bool {
+    pub(super) fn replacements_done(&self) -> bool {
         self.replacements.iter().all(|it| it.is_done)
     }
 
     /// Another member is to take the place of one, whose machine may be gone with its disk. `false` if the cluster could
     /// not bear that.
-    pub(super) fn begin_replacement(&mut self, member: MemberId, is_gone: bool) -> bool {
+    pub(super) fn begin_replacement(&mut self, member: MemberId, is_disk_lost: bool) -> bool {
         // Those that are left may go by the members before the last change: with two lost disks of three they may be one
         // of two then.
-        let bearable = (self.options.members as usize - 1) / 2;
-        if !self.are_replaced() || self.replacements.len() >= bearable {
+        let max_failures = (self.options.members as usize - 1) / 2;
+        if !self.replacements_done() || self.replacements.len() >= max_failures {
             return false;
         }
-        if is_gone {
-            self.go_dark(member);
+        if is_disk_lost {
+            self.power_off(member);
             let machine = self.machines.get_mut(&member).expect("a member");
             machine.is_lost = true;
         }
@@ -68,50 +70,51 @@ impl World {
             client_urls: Vec::new(),
             is_learner: true,
         };
-        self.note("gives its place to", member, new.id.0);
+        self.trace_member_event("gives its place to", member, new.id.0);
         let mut machine = Machine::new(self.seed, number, &self.options);
         machine.joins = true;
         // It is not started before it is added.
         machine.is_lost = true;
         self.machines.insert(new.id, machine);
         self.raft.add(new.id);
-        let place = self.replacements.len();
+        let index = self.replacements.len();
         self.replacements.push(Replacement {
-            lost: member,
+            old: member,
             new,
-            stream: Stream::new(self.seed, Purpose::Heal, place as u64 + 1),
+            stream: Stream::new(self.seed, Purpose::Heal, index as u64 + 1),
             is_done: false,
         });
-        self.at(self.now_ns + PATIENCE_NS, Event::Replace(place));
+        self.schedule(self.now_ns + RETRY_NS, Event::Replace(index));
         true
     }
 
     /// The operator's next step.
-    pub(super) fn replace(&mut self, place: usize) -> Result<(), Violation> {
-        let Replacement { lost, new, .. } = &self.replacements[place];
-        let (lost, new) = (*lost, new.clone());
+    pub(super) fn advance_replacement(&mut self, index: usize) -> Result<(), Violation> {
+        let Replacement { old, new, .. } = &self.replacements[index];
+        let (old, new) = (*old, new.clone());
         let members = self.raft.history.last();
-        if !members.voters.contains(&lost) && !self.machines[&lost].is_lost {
+        if !members.voters.contains(&old) && !self.machines[&old].is_lost {
             // Sooner or later it is switched off, whether it has heard of its removal or not.
             let is_added = members.voters.contains(&new.id);
-            if self.replacements[place].stream.chance(SWITCHED_OFF_PPM) || is_added {
-                self.switch_off(lost);
+            if self.replacements[index].stream.chance(SWITCHED_OFF_PPM) || is_added {
+                self.switch_off(old);
             }
         }
         // What leaders do by themselves is left to them. Strict checks let no learner join while one of three is gone.
         let policies = self.policies;
-        let can_join_first = !self.checks_changes || self.raft.history.last().voters.len() > 3;
+        let can_join_first =
+            !self.strict_reconfig_check || self.raft.history.last().voters.len() > 3;
         let leader_removes = can_join_first
             && !policies.replace_members_after.is_zero()
-            && self.machines[&lost].is_lost;
+            && self.machines[&old].is_lost;
         let leader_promotes = leader_removes || !policies.promote_learners_after.is_zero();
         let members = self.raft.history.last();
-        let is_there = members.voters.contains(&lost);
-        let change = if is_there && !leader_removes {
-            Some(MembersChange::Remove(lost))
+        let is_old_voter = members.voters.contains(&old);
+        let change = if is_old_voter && !leader_removes {
+            Some(MembersChange::Remove(old))
         } else if members.voters.contains(&new.id) {
-            if !is_there {
-                self.replacements[place].is_done = true;
+            if !is_old_voter {
+                self.replacements[index].is_done = true;
                 self.count("member replaced");
                 return Ok(());
             }
@@ -123,30 +126,30 @@ impl World {
             Some(MembersChange::Add(new))
         };
         if let Some(change) = change {
-            self.ask_for_change(place, change)?;
+            self.request_member_change(index, change)?;
         }
-        let pause_ns = self.replacements[place].stream.with_tail(PATIENCE_NS);
-        self.at(self.now_ns + pause_ns, Event::Replace(place));
+        let pause_ns = self.replacements[index].stream.with_tail(RETRY_NS);
+        self.schedule(self.now_ns + pause_ns, Event::Replace(index));
         Ok(())
     }
 
     /// A leader has decided something by itself.
-    pub(super) fn note_decision(&mut self, leader: MemberId, step: Step) {
-        let (count, about) = match step {
+    pub(super) fn trace_policy_decision(&mut self, leader: MemberId, step: Step) {
+        let (count, subject) = match step {
             Step::Promote(id) => ("learner promoted by its leader", id),
             Step::Remove(id) => ("lost member removed by its leader", id),
             Step::HandOver(id) => ("slow disk left by its leader", id),
         };
         self.count(count);
-        self.note(count, leader, about.0);
+        self.trace_member_event(count, leader, subject.0);
     }
 
     /// An operator gives a member other addresses: new ones, or by mistake those of another member, which is refused.
     pub(super) fn change_urls(&mut self, member: MemberId) -> Result<(), Violation> {
         let number = self.now_ns / 1_000 % 1_000_000;
-        let taken = self.founders[0].peer_urls[0].clone();
+        let duplicate_url = self.initial_members[0].peer_urls[0].clone();
         let peer_urls = match number % 4 {
-            0 => vec![taken],
+            0 => vec![duplicate_url],
             1 => vec![
                 format!("http://10.1.0.{number}:2380"),
                 "http://10.1.1.1:2380".to_owned(),
@@ -162,9 +165,9 @@ impl World {
             return Ok(());
         }
         self.count("change of addresses asked for");
-        let asked = running[number as usize % running.len()];
+        let target = running[number as usize % running.len()];
         let change = MembersChange::UpdateUrls { member, peer_urls };
-        self.ask(asked, PROBE, self.now_ns, Call::Change(change))
+        self.submit(target, PROBE, self.now_ns, Call::ChangeMembers(change))
     }
 
     /// Whether a member is none any more.
@@ -177,7 +180,7 @@ impl World {
     pub(super) fn switch_off(&mut self, member: MemberId) {
         self.count("removed member switched off");
         self.crash(member);
-        self.leave_home(member);
+        self.unpin_probe_watcher(member);
         self.machines.get_mut(&member).expect("a member").is_lost = true;
     }
 
@@ -185,29 +188,40 @@ impl World {
     fn start_joining(&mut self, member: MemberId) {
         let machine = self.machines.get_mut(&member).expect("it was made");
         if machine.joins && std::mem::take(&mut machine.is_lost) {
-            let life = machine.life;
-            self.at(self.now_ns, Event::Boot { member, life });
+            let incarnation = machine.incarnation;
+            self.schedule(
+                self.now_ns,
+                Event::Boot {
+                    member,
+                    incarnation,
+                },
+            );
         }
     }
 
-    fn ask_for_change(&mut self, place: usize, change: MembersChange) -> Result<(), Violation> {
-        let runs = |member: &MemberId| self.machines[member].process.is_some();
-        let running: Vec<_> = self.members().into_iter().filter(runs).collect();
+    fn request_member_change(
+        &mut self,
+        index: usize,
+        change: MembersChange,
+    ) -> Result<(), Violation> {
+        let is_running = |member: &MemberId| self.machines[member].process.is_some();
+        let running: Vec<_> = self.members().into_iter().filter(is_running).collect();
         let leader = self.leader();
-        let asked = match (&change, leader) {
+        let target = match (&change, leader) {
             (MembersChange::Promote(_), leader) => leader, // Only it knows how far the learner is.
             _ if running.is_empty() => None,
-            _ => Some(*self.replacements[place].stream.pick(&running)),
+            _ => Some(*self.replacements[index].stream.pick(&running)),
         };
-        let is_asked = |open: &super::machine::OpenRequest| matches!(open.call, Call::Change(_));
-        let Some(member) = asked.filter(|member| running.contains(member)) else {
+        let is_change =
+            |open: &super::machine::PendingRequest| matches!(open.call, Call::ChangeMembers(_));
+        let Some(member) = target.filter(|member| running.contains(member)) else {
             return Ok(());
         };
         let process = self.machines[&member].process.as_ref();
-        if process.is_some_and(|process| process.open.values().any(is_asked)) {
+        if process.is_some_and(|process| process.pending.values().any(is_change)) {
             return Ok(());
         }
         self.count("change of members asked for");
-        self.ask(member, PROBE, self.now_ns, Call::Change(change))
+        self.submit(member, PROBE, self.now_ns, Call::ChangeMembers(change))
     }
 }

@@ -19,9 +19,9 @@ use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::response_op;
 
-use super::clients::Answer;
-use super::workload::{Call, delete, equals, key, one, operation, propose, put, txn};
-use crate::check::lock::Entered;
+use super::clients::ClientResult;
+use super::workload::{Call, delete, equals, get_key, key, operation, propose, put, txn};
+use crate::check::lock::LockAcquisition;
 use crate::load::{SessionWork, Work};
 use crate::random::Stream;
 
@@ -30,16 +30,16 @@ const SECOND: u64 = 1_000_000_000;
 /// A client's lease, and what it does with it.
 pub(super) struct Session {
     number: u64,
-    kind: Kind,
+    kind: SessionKind,
     work: SessionWork,
     /// How many leases it has asked for.
-    leases: i64,
+    lease_count: i64,
     lease: Option<Lease>,
-    stage: Stage,
+    state: SessionState,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
+enum SessionKind {
     /// The lease is all that it wants; some keys hang on it.
     Lease,
     Lock,
@@ -56,48 +56,48 @@ struct Lease {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stage {
+enum SessionState {
     /// Wants a lease.
     Granting,
     /// Wants its key under the prefix.
-    Entering,
+    Acquiring,
     /// Waits until nothing with a lower create revision is left.
-    Waiting { created: i64 },
+    Waiting { create_revision: i64 },
     /// Looks whether its key is still there.
-    Confirming { created: i64 },
+    Confirming { create_revision: i64 },
     /// Is in.
-    Inside { created: i64, until_ns: u64 },
+    Holding { create_revision: i64, until_ns: u64 },
     /// Deletes its key.
-    Leaving,
+    Releasing,
     /// Renews no longer.
-    Silent { until_ns: u64 },
+    Abandoned { until_ns: u64 },
 }
 
 impl Session {
     /// The session that this work needs, if it needs one.
     pub(super) fn new(number: u64, work: &Work) -> Option<Self> {
         let (kind, work) = match work {
-            Work::Lease(work) => (Kind::Lease, *work),
-            Work::Lock(work) => (Kind::Lock, *work),
-            Work::Election(work) => (Kind::Election, *work),
+            Work::Lease(work) => (SessionKind::Lease, *work),
+            Work::Lock(work) => (SessionKind::Lock, *work),
+            Work::Election(work) => (SessionKind::Election, *work),
             _ => return None,
         };
         Some(Self {
             number,
             kind,
             work,
-            leases: 0,
+            lease_count: 0,
             lease: None,
-            stage: Stage::Granting,
+            state: SessionState::Granting,
         })
     }
 
     /// The next operation.
-    pub(super) fn next(&mut self, now_ns: u64, revision: i64, stream: &mut Stream) -> Call {
+    pub(super) fn next_call(&mut self, now_ns: u64, revision: i64, stream: &mut Stream) -> Call {
         let Some(lease) = self.lease else {
             return self.grant(stream);
         };
-        if let Stage::Silent { until_ns } = self.stage {
+        if let SessionState::Abandoned { until_ns } = self.state {
             if now_ns < until_ns {
                 return Call::TimeToLive(lease.id);
             }
@@ -106,45 +106,48 @@ impl Session {
         if now_ns >= lease.renewed_ns + lease.ttl_ns / 3 {
             return Call::Renew(lease.id);
         }
-        match self.stage {
-            Stage::Granting | Stage::Entering if self.kind == Kind::Lease => {
-                self.put_some(&lease, stream)
+        match self.state {
+            SessionState::Granting | SessionState::Acquiring if self.kind == SessionKind::Lease => {
+                self.put_with_lease(&lease, stream)
             }
-            Stage::Granting | Stage::Entering => self.enter(&lease),
-            Stage::Waiting { created } => Call::Read(pb::RangeRequest {
-                max_create_revision: created - 1,
+            SessionState::Granting | SessionState::Acquiring => self.acquire(&lease),
+            SessionState::Waiting { create_revision } => Call::Read(pb::RangeRequest {
+                max_create_revision: create_revision - 1,
                 limit: 1,
-                ..self.everybody(SortOrder::Descend)
+                ..self.all_contenders(SortOrder::Descend)
             }),
-            Stage::Confirming { .. } => Call::Read(one(self.own_key(&lease))),
-            Stage::Inside { created, until_ns } => {
+            SessionState::Confirming { .. } => Call::Read(get_key(self.own_key(&lease))),
+            SessionState::Holding {
+                create_revision,
+                until_ns,
+            } => {
                 if now_ns >= until_ns {
-                    self.leave(now_ns, &lease, stream)
-                } else if self.kind == Kind::Election {
-                    self.proclaim(&lease, created, revision)
+                    self.release(now_ns, &lease, stream)
+                } else if self.kind == SessionKind::Election {
+                    self.proclaim(&lease, create_revision, revision)
                 } else {
                     Call::TimeToLive(lease.id)
                 }
             }
-            Stage::Leaving => delete(pb::DeleteRangeRequest {
+            SessionState::Releasing => delete(pb::DeleteRangeRequest {
                 key: self.own_key(&lease),
                 ..pb::DeleteRangeRequest::default()
             }),
-            Stage::Silent { .. } => unreachable!("decided above"),
+            SessionState::Abandoned { .. } => unreachable!("decided above"),
         }
     }
 
     /// Takes an answer; tells when it enters.
-    pub(super) fn hear(
+    pub(super) fn on_result(
         &mut self,
         now_ns: u64,
         call: &Call,
-        answer: &Answer<'_>,
+        client_result: &ClientResult<'_>,
         stream: &mut Stream,
-    ) -> Option<Entered> {
-        match answer {
-            Answer::Done(Response::LeaseGrant(granted)) => {
-                self.stage = Stage::Entering;
+    ) -> Option<LockAcquisition> {
+        match client_result {
+            ClientResult::Response(Response::LeaseGrant(granted)) => {
+                self.state = SessionState::Acquiring;
                 self.lease = Some(Lease {
                     id: granted.id,
                     ttl_ns: granted.ttl as u64 * SECOND,
@@ -152,8 +155,8 @@ impl Session {
                 });
                 None
             }
-            Answer::Done(Response::LeaseRenewed { ttl: 0 }) => self.lose_lease(),
-            Answer::Done(Response::LeaseRenewed { .. }) => {
+            ClientResult::Response(Response::LeaseRenewed { ttl: 0 }) => self.lose_lease(),
+            ClientResult::Response(Response::LeaseRenewed { .. }) => {
                 if let (Some(lease), Call::Renew(id)) = (&mut self.lease, call)
                     && lease.id == *id
                 {
@@ -161,19 +164,21 @@ impl Session {
                 }
                 None
             }
-            Answer::Done(Response::Txn(response)) => self.on_txn(now_ns, response, stream),
-            Answer::Done(Response::DeleteRange(_)) => {
-                self.stage = Stage::Entering;
+            ClientResult::Response(Response::Txn(response)) => {
+                self.on_txn(now_ns, response, stream)
+            }
+            ClientResult::Response(Response::DeleteRange(_)) => {
+                self.state = SessionState::Acquiring;
                 None
             }
-            Answer::Read(response) => self.on_read(now_ns, response, stream),
+            ClientResult::Read(response) => self.on_read(now_ns, response, stream),
             _ => None,
         }
     }
 
-    fn lose_lease(&mut self) -> Option<Entered> {
+    fn lose_lease(&mut self) -> Option<LockAcquisition> {
         self.lease = None;
-        self.stage = Stage::Granting;
+        self.state = SessionState::Granting;
         None
     }
 
@@ -182,7 +187,7 @@ impl Session {
         now_ns: u64,
         response: &pb::TxnResponse,
         stream: &mut Stream,
-    ) -> Option<Entered> {
+    ) -> Option<LockAcquisition> {
         let revision = response.header.as_ref()?.revision;
         let ranges = response.responses.iter().filter_map(|operation| {
             match operation.response.as_ref()? {
@@ -191,26 +196,28 @@ impl Session {
             }
         });
         let ranges: Vec<_> = ranges.collect();
-        match self.stage {
-            Stage::Entering => {
-                let created = if response.succeeded {
+        match self.state {
+            SessionState::Acquiring => {
+                let create_revision = if response.succeeded {
                     revision
                 } else {
                     ranges.first()?.kvs.first()?.create_revision
                 };
                 let first = ranges.last()?.kvs.first()?.create_revision;
-                if first == created {
-                    return self.come_in(now_ns, created, revision, stream);
+                if first == create_revision {
+                    return self.on_acquired(now_ns, create_revision, revision, stream);
                 }
-                self.stage = Stage::Waiting { created };
+                self.state = SessionState::Waiting { create_revision };
                 None
             }
-            Stage::Inside { created, .. } if self.kind == Kind::Election => {
+            SessionState::Holding {
+                create_revision, ..
+            } if self.kind == SessionKind::Election => {
                 if !response.succeeded {
-                    self.stage = Stage::Entering;
+                    self.state = SessionState::Acquiring;
                     return None;
                 }
-                self.entered("proclaimed", created, revision)
+                self.ownership_claim("proclaimed", create_revision, revision)
             }
             _ => None,
         }
@@ -221,19 +228,19 @@ impl Session {
         now_ns: u64,
         response: &pb::RangeResponse,
         stream: &mut Stream,
-    ) -> Option<Entered> {
+    ) -> Option<LockAcquisition> {
         let revision = response.header.as_ref()?.revision;
-        match self.stage {
-            Stage::Waiting { created } if response.kvs.is_empty() => {
+        match self.state {
+            SessionState::Waiting { create_revision } if response.kvs.is_empty() => {
                 if museum::strikes(Bug::LockUnconfirmed) {
-                    return self.come_in(now_ns, created, revision, stream);
+                    return self.on_acquired(now_ns, create_revision, revision, stream);
                 }
-                self.stage = Stage::Confirming { created };
+                self.state = SessionState::Confirming { create_revision };
                 None
             }
-            Stage::Confirming { created } => match response.kvs.first() {
-                Some(own) if own.create_revision == created => {
-                    self.come_in(now_ns, created, revision, stream)
+            SessionState::Confirming { create_revision } => match response.kvs.first() {
+                Some(own) if own.create_revision == create_revision => {
+                    self.on_acquired(now_ns, create_revision, revision, stream)
                 }
                 _ => self.lose_lease(),
             },
@@ -241,47 +248,55 @@ impl Session {
         }
     }
 
-    fn come_in(
+    fn on_acquired(
         &mut self,
         now_ns: u64,
-        created: i64,
+        create_revision: i64,
         revision: i64,
         stream: &mut Stream,
-    ) -> Option<Entered> {
+    ) -> Option<LockAcquisition> {
         let until_ns = now_ns + stream.with_tail(self.work.hold_ns);
-        self.stage = Stage::Inside { created, until_ns };
+        self.state = SessionState::Holding {
+            create_revision,
+            until_ns,
+        };
         let kind = match self.kind {
-            Kind::Election => "leader chosen",
+            SessionKind::Election => "leader chosen",
             _ => "lock taken",
         };
-        self.entered(kind, created, revision)
+        self.ownership_claim(kind, create_revision, revision)
     }
 
-    fn entered(&self, kind: &'static str, created: i64, revision: i64) -> Option<Entered> {
+    fn ownership_claim(
+        &self,
+        kind: &'static str,
+        create_revision: i64,
+        revision: i64,
+    ) -> Option<LockAcquisition> {
         let lease = self.lease.as_ref()?;
-        Some(Entered {
+        Some(LockAcquisition {
             kind,
             prefix: self.prefix(),
             key: self.own_key(lease),
-            created,
+            created: create_revision,
             revision,
         })
     }
 
     fn grant(&mut self, stream: &mut Stream) -> Call {
         self.lease = None;
-        self.stage = Stage::Granting;
-        self.leases += 1;
-        let id = (self.number as i64 + 1) * 1_000_000 + self.leases;
+        self.state = SessionState::Granting;
+        self.lease_count += 1;
+        let id = (self.number as i64 + 1) * 1_000_000 + self.lease_count;
         let ttl = stream.between(1, self.work.ttl_max) as i64;
         propose(|request| request.lease_grant = Some(pb::LeaseGrantRequest { ttl, id }))
     }
 
     /// Keys on the lease, until it is given back, forgotten or lost.
-    fn put_some(&mut self, lease: &Lease, stream: &mut Stream) -> Call {
+    fn put_with_lease(&mut self, lease: &Lease, stream: &mut Stream) -> Call {
         if stream.chance(60_000) {
             if stream.chance(self.work.silent_ppm) {
-                self.stage = Stage::Silent {
+                self.state = SessionState::Abandoned {
                     until_ns: lease.renewed_ns + 2 * lease.ttl_ns,
                 };
                 return Call::TimeToLive(lease.id);
@@ -298,8 +313,8 @@ impl Session {
         })
     }
 
-    fn enter(&mut self, lease: &Lease) -> Call {
-        self.stage = Stage::Entering;
+    fn acquire(&mut self, lease: &Lease) -> Call {
+        self.state = SessionState::Acquiring;
         let own = self.own_key(lease);
         let put = pb::PutRequest {
             key: own.clone(),
@@ -309,18 +324,18 @@ impl Session {
         };
         let first = pb::RangeRequest {
             limit: 1,
-            ..self.everybody(SortOrder::Ascend)
+            ..self.all_contenders(SortOrder::Ascend)
         };
         let first = operation(Request::RequestRange(first));
         txn(pb::TxnRequest {
             compare: vec![equals(own.clone(), TargetUnion::CreateRevision(0))],
             success: vec![operation(Request::RequestPut(put)), first.clone()],
-            failure: vec![operation(Request::RequestRange(one(own))), first],
+            failure: vec![operation(Request::RequestRange(get_key(own))), first],
         })
     }
 
     /// Says something as the holder of the office.
-    fn proclaim(&self, lease: &Lease, created: i64, revision: i64) -> Call {
+    fn proclaim(&self, lease: &Lease, create_revision: i64, revision: i64) -> Call {
         let own = self.own_key(lease);
         let put = pb::PutRequest {
             key: own.clone(),
@@ -329,20 +344,20 @@ impl Session {
             ..pb::PutRequest::default()
         };
         txn(pb::TxnRequest {
-            compare: vec![equals(own, TargetUnion::CreateRevision(created))],
+            compare: vec![equals(own, TargetUnion::CreateRevision(create_revision))],
             success: vec![operation(Request::RequestPut(put))],
             failure: Vec::new(),
         })
     }
 
-    fn leave(&mut self, now_ns: u64, lease: &Lease, stream: &mut Stream) -> Call {
+    fn release(&mut self, now_ns: u64, lease: &Lease, stream: &mut Stream) -> Call {
         if stream.chance(self.work.silent_ppm) {
-            self.stage = Stage::Silent {
+            self.state = SessionState::Abandoned {
                 until_ns: now_ns + 2 * lease.ttl_ns,
             };
             return Call::TimeToLive(lease.id);
         }
-        self.stage = Stage::Leaving;
+        self.state = SessionState::Releasing;
         delete(pb::DeleteRangeRequest {
             key: self.own_key(lease),
             ..pb::DeleteRangeRequest::default()
@@ -351,7 +366,7 @@ impl Session {
 
     fn prefix(&self) -> Bytes {
         Bytes::from_static(match self.kind {
-            Kind::Election => b"office/",
+            SessionKind::Election => b"office/",
             _ => b"lock/",
         })
     }
@@ -363,7 +378,7 @@ impl Session {
     }
 
     /// All keys under the prefix, by their creation.
-    fn everybody(&self, order: SortOrder) -> pb::RangeRequest {
+    fn all_contenders(&self, order: SortOrder) -> pb::RangeRequest {
         let prefix = self.prefix();
         let mut range_end = prefix.to_vec();
         *range_end.last_mut().expect("a prefix is not empty") += 1;

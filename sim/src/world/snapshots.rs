@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use quorate_core::boundary::Input;
-use quorate_core::checkpoint::Arrival;
+use quorate_core::checkpoint::SnapshotFileWriter;
 use quorate_core::disk::{Content, DiskError};
 use quorate_core::replica;
 use quorate_core::types::{Index, MemberId};
@@ -18,17 +18,17 @@ use crate::random::mix;
 use crate::trace::line;
 
 /// Two of so many snapshots are strange, each in its own way.
-const PARCELS_PER_STRANGE: u64 = 12;
+const SNAPSHOTS_PER_ANOMALY: u64 = 12;
 
 /// A snapshot that will arrive.
 #[derive(Debug)]
-pub(super) struct Parcel {
+pub(super) struct SnapshotTransfer {
     pub(super) from: MemberId,
     pub(super) to: MemberId,
     message: Message,
-    image: Bytes,
+    snapshot_file: Bytes,
     /// Whether the sender's disk was damaged when the image was read from it.
-    may_be_damaged: bool,
+    may_be_corrupted: bool,
     /// Its way through the network; what that carries stands for the message.
     delivery: Delivery,
 }
@@ -41,45 +41,55 @@ impl World {
         mut message: Message,
     ) -> Result<(), Violation> {
         self.raft.on_send(&mut self.facts, from, &message)?;
-        self.judge_members_of(from, &message)?;
+        self.check_snapshot_membership(from, &message)?;
         let mut disk = self.machines[&from].disk.clone();
-        let image = replica::image_to_send(&mut disk, &mut message);
-        if disk.is_dark() {
+        let snapshot_file = replica::snapshot_to_send(&mut disk, &mut message);
+        if disk.is_powered_off() {
             return self.lose_power(from);
         }
         let before = self.network.counts();
         let delivery = self.network.send(self.now_ns, from, to, &message).first;
-        self.tell_sent((from, to), &message, before);
-        let (Ok(image), Some(delivery)) = (image, delivery) else {
-            self.give(from, Input::SnapshotSent { to, done: false });
+        self.record_sent((from, to), &message, before);
+        let (Ok(snapshot_file), Some(delivery)) = (snapshot_file, delivery) else {
+            self.push_input(from, Input::SnapshotSent { to, done: false });
             return Ok(());
         };
         self.count("snapshot sent");
-        let words = [8, from.0, to.0, index_of(&message).0, image.len() as u64];
+        let words = [
+            8,
+            from.0,
+            to.0,
+            index_of(&message).0,
+            snapshot_file.len() as u64,
+        ];
         self.trace.event(self.now_ns, &words, &[], || {
-            let (index, bytes) = (index_of(&message).0, image.len());
-            let what = format!("sends to {}", name(to));
+            let (index, bytes) = (index_of(&message).0, snapshot_file.len());
+            let action = format!("sends to {}", name(to));
             line(
                 &name(from),
-                what,
+                action,
                 format_args!("snapshot at index {index}, {bytes} bytes"),
             )
         });
         let at_ns = delivery.at_ns;
-        let parcel = Parcel {
+        let transfer = SnapshotTransfer {
             from,
             to,
             message,
-            image,
-            may_be_damaged: disk.is_spoilt(),
+            snapshot_file,
+            may_be_corrupted: disk.is_corrupted(),
             delivery,
         };
-        self.at(at_ns, Event::Snapshot(Box::new(parcel)));
+        self.schedule(at_ns, Event::Snapshot(Box::new(transfer)));
         Ok(())
     }
 
     /// The voters at the index of a snapshot are in its message, whichever they are by now.
-    fn judge_members_of(&mut self, from: MemberId, message: &Message) -> Result<(), Violation> {
+    fn check_snapshot_membership(
+        &mut self,
+        from: MemberId,
+        message: &Message,
+    ) -> Result<(), Violation> {
         let index = index_of(message).0;
         let snapshot = message.snapshot.as_ref();
         let Some(snapshot) = snapshot.filter(|_| index >= self.options.members) else {
@@ -88,30 +98,30 @@ impl World {
         let expected = self.raft.history.at(index);
         let found = &snapshot.metadata.conf_state;
         configuration::check(&mut self.facts, from, index, found, expected)
-            .map_err(|it| it.means("a snapshot was sent with the wrong membership"))
+            .map_err(|it| it.with_summary("a snapshot was sent with the wrong membership"))
     }
 
-    pub(super) fn on_snapshot(&mut self, parcel: Parcel) -> Result<(), Violation> {
-        let Parcel {
+    pub(super) fn on_snapshot(&mut self, transfer: SnapshotTransfer) -> Result<(), Violation> {
+        let SnapshotTransfer {
             from,
             to,
             mut message,
-            image,
-            may_be_damaged,
+            snapshot_file,
+            may_be_corrupted,
             delivery,
-        } = parcel;
-        self.note("is sent a snapshot", to, index_of(&message).0);
+        } = transfer;
+        self.trace_member_event("is sent a snapshot", to, index_of(&message).0);
         let is_up = self.machines[&to].process.is_some();
         let (before, link) = (self.network.counts(), (from, to, delivery.number));
         let arrived = self.network.arrive(delivery);
-        self.tell_arrival(link, before);
+        self.record_arrival(link, before);
         if arrived.is_none() || !is_up {
-            self.give(from, Input::SnapshotSent { to, done: false });
+            self.push_input(from, Input::SnapshotSent { to, done: false });
             return Ok(());
         }
-        match mix(self.seed ^ self.machines[&to].arrivals) % PARCELS_PER_STRANGE {
+        match mix(self.seed ^ self.machines[&to].snapshots_received) % SNAPSHOTS_PER_ANOMALY {
             // It comes without its image first, or speaks of another one: neither may be taken.
-            0 => self.give(
+            0 => self.push_input(
                 to,
                 Input::Receive {
                     from,
@@ -128,42 +138,42 @@ impl World {
             }
             _ => {}
         }
-        let stored = self.store(to, index_of(&message), &image);
-        if self.machines[&to].disk.is_dark() {
-            self.give(from, Input::SnapshotSent { to, done: false });
+        let stored = self.store_snapshot(to, index_of(&message), &snapshot_file);
+        if self.machines[&to].disk.is_powered_off() {
+            self.push_input(from, Input::SnapshotSent { to, done: false });
             return self.lose_power(to);
         }
         let lease = self.lease_config();
-        let content = image;
+        let content = snapshot_file;
         let mut disk = self.machines[&to].disk.clone();
         let read = stored
             .ok()
-            .map(|arrived| replica::read_arrived(&mut disk, arrived, lease));
+            .map(|arrived| replica::load_received_snapshot(&mut disk, arrived, lease));
         let done = matches!(read, Some(Ok(_)));
-        self.give(from, Input::SnapshotSent { to, done });
+        self.push_input(from, Input::SnapshotSent { to, done });
         match read {
             None => Ok(()),
-            Some(Ok(image)) => {
+            Some(Ok(snapshot_file)) => {
                 self.count("snapshot received");
                 if self.corruption.is_altered(from) {
                     self.count("snapshot of altered data");
                     self.corruption.alter(to);
                 }
-                if !may_be_damaged {
-                    self.judge_image(to, image.index().0, content)?;
+                if !may_be_corrupted {
+                    self.check_snapshot_contents(to, snapshot_file.index().0, content)?;
                 }
-                self.give(
+                self.push_input(
                     to,
                     Input::SnapshotReceived {
                         from,
                         message,
-                        image,
+                        image: snapshot_file,
                     },
                 );
                 Ok(())
             }
             Some(Err(error)) => {
-                if may_be_damaged || disk.is_spoilt() {
+                if may_be_corrupted || disk.is_corrupted() {
                     self.count("damaged snapshot refused");
                     return Ok(());
                 }
@@ -177,28 +187,29 @@ impl World {
         }
     }
 
-    fn store(
+    fn store_snapshot(
         &mut self,
         member: MemberId,
         index: Index,
-        image: &Bytes,
+        snapshot_file: &Bytes,
     ) -> Result<(String, Content), DiskError> {
         let machine = self.machines.get_mut(&member).expect("a member");
-        machine.arrivals += 1;
-        let mut arrival = Arrival::begin(machine.disk.clone(), index, machine.arrivals)?;
-        for part in image.chunks(4096) {
+        machine.snapshots_received += 1;
+        let mut arrival =
+            SnapshotFileWriter::begin(machine.disk.clone(), index, machine.snapshots_received)?;
+        for part in snapshot_file.chunks(4096) {
             arrival.write(part)?;
         }
         arrival.finish()
     }
 
     /// A received image was put in its place, as the first step of a write.
-    pub(super) fn on_installed(&mut self, member: MemberId, index: Index) {
+    pub(super) fn on_snapshot_installed(&mut self, member: MemberId, index: Index) {
         self.count("snapshot installed");
-        if self.is_struck() {
+        if self.has_injected_failure() {
             self.counts.insert("run with snapshots under faults", 1);
         }
-        self.images.on_image(member, index.0);
+        self.checkpoints.on_checkpoint(member, index.0);
         let machine = self.machines.get_mut(&member).expect("a member");
         machine.snapshots += 1;
         let is_watched = machine
@@ -211,7 +222,7 @@ impl World {
         if is_watched {
             self.count("watch over a snapshot");
         }
-        self.note("installs a snapshot", member, index.0);
+        self.trace_member_event("installs a snapshot", member, index.0);
     }
 }
 

@@ -8,14 +8,14 @@ use quorate_core::checkpoint::Job;
 use quorate_core::disk::{Disk as _, DiskErrorKind};
 use quorate_core::replica::{self, Work};
 use quorate_core::types::MemberId;
-use quorate_core::wal::{self, SegmentOrder, WalError};
+use quorate_core::wal::{self, SegmentRequest, WalError};
 
-use super::machine::{LogStage, Process};
-use super::{Doing, World};
+use super::machine::{Process, WalStage};
+use super::{ProcessEvent, World};
 use crate::check::{Violation, durability, purging, show};
 
 impl World {
-    pub(super) fn log_options(&self) -> wal::Options {
+    pub(super) fn wal_options(&self) -> wal::Options {
         wal::Options {
             segment_bytes: self.options.storage.segment_bytes,
             ..wal::Options::default()
@@ -23,10 +23,10 @@ impl World {
     }
 
     /// The first index of each file of a member's log.
-    fn segments(&self, member: MemberId) -> Vec<u64> {
+    fn segment_first_indexes(&self, member: MemberId) -> Vec<u64> {
         let names = self.machines[&member]
             .disk
-            .list(&self.log_options().directory);
+            .list(&self.wal_options().directory);
         let mut names = names.unwrap_or_default();
         names.sort_unstable();
         let first = |name: &String| {
@@ -41,142 +41,145 @@ impl World {
         machine.process.as_mut().expect("a running member")
     }
 
-    pub(super) fn want_log_work(&mut self, member: MemberId, work: Work) {
+    pub(super) fn queue_wal_work(&mut self, member: MemberId, work: Work) {
         let process = self.process(member);
-        process.log_work.push(work);
-        if !std::mem::replace(&mut process.log_is_busy, true) {
-            self.log_appends_next(member);
+        process.wal_work.push(work);
+        if !std::mem::replace(&mut process.wal_is_busy, true) {
+            self.schedule_wal_append(member);
         }
     }
 
-    fn log_appends_next(&mut self, member: MemberId) {
+    fn schedule_wal_append(&mut self, member: MemberId) {
         let done_ns = self.disk_done_ns(member, self.options.disk.write_ns, 0);
-        self.in_process(done_ns, member, Doing::Log(LogStage::Append));
+        self.schedule_in_process(done_ns, member, ProcessEvent::Wal(WalStage::Append));
     }
 
     /// When a disk operation of a member is done that begins now.
-    fn disk_done_ns(&mut self, member: MemberId, usual_ns: u64, stall_ppm: u32) -> u64 {
+    fn disk_done_ns(&mut self, member: MemberId, typical_ns: u64, stall_ppm: u32) -> u64 {
         let now_ns = self.now_ns;
         let machine = self.machines.get_mut(&member).expect("a member");
-        let (done_ns, stalls) = machine.disk_done_ns(now_ns, usual_ns, stall_ppm);
+        let (done_ns, stalls) = machine.disk_done_ns(now_ns, typical_ns, stall_ppm);
         if stalls {
             self.count("disk stalled");
         }
         done_ns
     }
 
-    pub(super) fn log_goes_on(
+    pub(super) fn run_wal_stage(
         &mut self,
         member: MemberId,
-        stage: LogStage,
+        stage: WalStage,
     ) -> Result<(), Violation> {
         match stage {
-            LogStage::Append => self.log_appends(member),
-            LogStage::Finish => self.log_finishes(member),
+            WalStage::Append => self.append_wal_batch(member),
+            WalStage::Finish => self.finish_wal_batch(member),
         }
     }
 
-    fn log_appends(&mut self, member: MemberId) -> Result<(), Violation> {
+    fn append_wal_batch(&mut self, member: MemberId) -> Result<(), Violation> {
         let process = self.process(member);
-        let mut work = std::mem::take(&mut process.log_work);
+        let mut work = std::mem::take(&mut process.wal_work);
         let is_copy = |work: &&Work| matches!(work, Work::Copy { .. });
-        process.copies_wanted = work.iter().filter(is_copy).count();
+        process.wal_copies_requested = work.iter().filter(is_copy).count();
         let appended = process.replica.append(&mut work);
         let batch = process.replica.batch();
         let (installed, must_sync) = (batch.installed.clone(), batch.must_sync);
         for index in installed {
-            self.on_installed(member, index);
+            self.on_snapshot_installed(member, index);
         }
         if let Err(error) = appended {
-            return self.log_failed(member, &error);
+            return self.on_wal_error(member, &error);
         }
         let disk_options = self.options.disk;
         let done_ns = match must_sync {
             true => self.disk_done_ns(member, disk_options.sync_ns, disk_options.stall_ppm),
             false => self.now_ns + 1,
         };
-        self.in_process(done_ns, member, Doing::Log(LogStage::Finish));
+        self.schedule_in_process(done_ns, member, ProcessEvent::Wal(WalStage::Finish));
         Ok(())
     }
 
-    fn log_finishes(&mut self, member: MemberId) -> Result<(), Violation> {
+    fn finish_wal_batch(&mut self, member: MemberId) -> Result<(), Violation> {
         let replica = &mut self.process(member).replica;
-        let mut answers = Vec::new();
-        let finished = replica.finish(&mut answers);
+        let mut completions = Vec::new();
+        let finished = replica.finish(&mut completions);
         let batch = replica.batch();
         let (must_sync, purge_before) = (batch.must_sync, batch.purge_before);
         let (purged, left) = (batch.purged, batch.left.is_some());
-        for answer in answers {
-            if let Input::Written(number) = answer {
-                self.note("has written", member, number.0);
+        for completion in completions {
+            if let Input::Written(number) = completion {
+                self.trace_member_event("has written", member, number.0);
                 if must_sync {
                     self.raft.on_written(member, number);
                 }
                 if let Some(before) = purge_before {
-                    self.images.check_purge(&mut self.facts, member, before.0)?;
+                    self.checkpoints
+                        .check_purge(&mut self.facts, member, before.0)?;
                 }
             }
-            self.give(member, answer);
+            self.push_input(member, completion);
         }
         if purged > 0 {
             self.count("log purged");
-            self.note("purges segments", member, purged as u64);
+            self.trace_member_event("purges segments", member, purged as u64);
         }
         if let Err(error) = finished {
-            return self.log_failed(member, &error);
+            return self.on_wal_error(member, &error);
         }
         let process = self.process(member);
-        let (wanted, copies) = (process.copies_wanted, process.replica.take_copied());
-        self.judge_copies(member, wanted, &copies)?;
+        let (requested, copies) = (process.wal_copies_requested, process.replica.take_copied());
+        self.check_wal_copies(member, requested, &copies)?;
         if let Some(before) = purge_before {
-            let firsts = self.segments(member);
+            let firsts = self.segment_first_indexes(member);
             purging::check_purged(&mut self.facts, member, (before.0, purged), &firsts)?;
         }
-        if left && self.machines[&member].disk.is_dark() {
+        if left && self.machines[&member].disk.is_powered_off() {
             return self.lose_power(member);
         }
-        self.order_segment(member)?;
+        self.schedule_preallocation(member)?;
         let process = self.process(member);
-        process.log_is_busy = !process.log_work.is_empty();
-        if process.log_is_busy {
-            self.log_appends_next(member);
+        process.wal_is_busy = !process.wal_work.is_empty();
+        if process.wal_is_busy {
+            self.schedule_wal_append(member);
         }
         Ok(())
     }
 
-    fn order_segment(&mut self, member: MemberId) -> Result<(), Violation> {
+    fn schedule_preallocation(&mut self, member: MemberId) -> Result<(), Violation> {
         if !self.options.storage.prepares_segments {
             return Ok(());
         }
         let sync_ns = self.options.disk.sync_ns;
         if let Some(order) = self.process(member).replica.needs_segment() {
-            let is_made = std::mem::replace(&mut self.process(member).makes_segment, true);
-            self.facts.expect("contract.output", !is_made, || {
-                format!(
-                    "{} requested a new WAL segment while the previous one was still being \
+            let was_preallocating =
+                std::mem::replace(&mut self.process(member).is_preallocating, true);
+            self.facts
+                .expect("contract.output", !was_preallocating, || {
+                    format!(
+                        "{} requested a new WAL segment while the previous one was still being \
                      preallocated",
-                    show::member(member)
-                )
-            })?;
+                        show::member(member)
+                    )
+                })?;
             let done_ns = self.disk_done_ns(member, sync_ns * 4, 0);
-            self.in_process(done_ns, member, Doing::Segment(order));
+            self.schedule_in_process(done_ns, member, ProcessEvent::PreallocateSegment(order));
         }
         Ok(())
     }
 
     /// The helper makes a segment. If it cannot, the log makes its own when it must.
-    pub(super) fn make_segment(
+    pub(super) fn preallocate_segment(
         &mut self,
         member: MemberId,
-        order: &SegmentOrder,
+        order: &SegmentRequest,
     ) -> Result<(), Violation> {
         let mut disk = self.machines[&member].disk.clone();
         let made = order.make(&mut disk);
-        if disk.is_dark() {
+        if disk.is_powered_off() {
             return self.lose_power(member);
         }
-        self.note("makes a segment", member, u64::from(made.is_ok()));
-        self.process(member).makes_segment = false;
+        self.trace_member_event("makes a segment", member, u64::from(made.is_ok()));
+        self.process(member).is_preallocating = false;
         if let Ok(file) = made {
             self.count("segment prepared");
             self.process(member).replica.supply_segment(file);
@@ -184,13 +187,13 @@ impl World {
         Ok(())
     }
 
-    pub(super) fn want_checkpoint(&mut self, member: MemberId, job: Box<Job>) {
+    pub(super) fn schedule_checkpoint(&mut self, member: MemberId, job: Box<Job>) {
         let sync_ns = self.options.disk.sync_ns;
         let process = self.process(member);
         assert!(process.checkpoint.is_none(), "one checkpoint at a time");
         process.checkpoint = Some(job);
         let done_ns = self.disk_done_ns(member, sync_ns * 10, 0);
-        self.in_process(done_ns, member, Doing::Checkpoint);
+        self.schedule_in_process(done_ns, member, ProcessEvent::Checkpoint);
     }
 
     pub(super) fn write_checkpoint(&mut self, member: MemberId) -> Result<(), Violation> {
@@ -201,8 +204,8 @@ impl World {
             .take()
             .expect("a checkpoint is wanted");
         let index = job.index().0;
-        let (written, answer) = replica::write_checkpoint(&mut disk, *job);
-        if disk.is_dark() {
+        let (written, completion) = replica::write_checkpoint(&mut disk, *job);
+        if disk.is_powered_off() {
             return self.lose_power(member);
         }
         let done = written.is_ok();
@@ -214,22 +217,22 @@ impl World {
         let machine = self.machines.get_mut(&member).expect("a member");
         if done {
             machine.checkpoints += 1;
-            machine.image_index = index;
-            self.images.on_image(member, index);
-            self.audit_written_image(member, index)?;
+            machine.checkpoint_index = index;
+            self.checkpoints.on_checkpoint(member, index);
+            self.audit_written_checkpoint(member, index)?;
         }
-        self.note("writes a checkpoint", member, index);
-        self.give(member, answer);
+        self.trace_member_event("writes a checkpoint", member, index);
+        self.push_input(member, completion);
         Ok(())
     }
 
     /// The log's writer cannot go on. A member whose log fails ends.
-    pub(super) fn log_failed(
+    pub(super) fn on_wal_error(
         &mut self,
         member: MemberId,
         error: &WalError,
     ) -> Result<(), Violation> {
-        if self.machines[&member].disk.is_dark() {
+        if self.machines[&member].disk.is_powered_off() {
             return self.lose_power(member);
         }
         match error {
@@ -241,10 +244,10 @@ impl World {
                 );
                 Err(Violation::new("contract.output", detail))
             }
-            WalError::Disk(_) => self.stop_for_disk(member),
-            error if self.machines[&member].may_see_damage() => {
+            WalError::Disk(_) => self.exit_on_disk_error(member),
+            error if self.machines[&member].may_see_corruption() => {
                 self.count("stopped by damage");
-                self.stop_for_damage(member, &error.to_string());
+                self.exit_on_corruption(member, &error.to_string());
                 Ok(())
             }
             error => Err(Violation::new(
@@ -258,10 +261,10 @@ impl World {
     }
 
     /// Reads what is on the platter, as if the power went at this moment.
-    pub(super) fn audit_platter(&mut self, member: MemberId) -> Result<(), Violation> {
-        let options = self.log_options();
+    pub(super) fn audit_durable_wal(&mut self, member: MemberId) -> Result<(), Violation> {
+        let options = self.wal_options();
         let disk = &self.machines[&member].disk;
         let shadow = self.raft.shadow(member);
-        durability::check_platter(&mut self.facts, member, disk, &options, shadow)
+        durability::check_power_loss(&mut self.facts, member, disk, &options, shadow)
     }
 }

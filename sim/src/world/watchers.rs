@@ -12,19 +12,19 @@ use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::mvccpb::Event as WatchEvent;
 
 use super::workload::{key, probe_key};
-use super::{Doing, Event, World, name};
+use super::{Event, ProcessEvent, World, name};
 use crate::check::ledger::Ledger;
-use crate::check::watch::{self, Follow, Heard};
+use crate::check::watch::{self, WatchChecker, WatchOutcome};
 use crate::check::{Facts, Violation, show};
 use crate::load::{Group, Target, WatchStart, WatchWork, Work};
 use crate::random::{Purpose, Stream, mix};
-use crate::record::words;
+use crate::record::summary;
 use crate::trace::line;
 
 /// Responses that a watcher takes before it lets the member do something else.
-const RESPONSES_PER_PULL: usize = 8;
+const RESPONSES_PER_READ: usize = 8;
 /// The id of a watch that no member may create.
-const REFUSED_ID: i64 = 1_000;
+const INVALID_WATCH_ID: i64 = 1_000;
 /// One of so many runs ends only when quiet watches have been told of progress.
 const RUNS_PER_PROGRESS: u64 = 8;
 
@@ -35,9 +35,9 @@ pub(super) struct Watcher {
     think_ns: u64,
     target: Target,
     /// How often it asks for progress or leaves, in a million times that it has read.
-    restless_ppm: u32,
+    churn_ppm: u32,
     /// The only member that it asks, if it is one of those that look in the end whether each member tells of changes.
-    home: Option<MemberId>,
+    probed_member: Option<MemberId>,
     /// Events that it has heard since that end began.
     pub(super) events: u64,
     /// Whether it is still to be told that there is nothing new.
@@ -45,58 +45,60 @@ pub(super) struct Watcher {
     /// Where it begins, until that is known.
     start: Option<WatchStart>,
     /// Its watches, all on one stream: the first has the id 1, and so on.
-    follows: Vec<Follow>,
+    watches: Vec<WatchChecker>,
     /// The revisions at which it asked them to begin when it last connected.
-    asked: Vec<i64>,
+    start_revisions: Vec<i64>,
     progress_notify: bool,
     /// Whether long responses may come in parts, and the parts of one that have come.
-    takes_fragments: bool,
-    parts: Vec<WatchEvent>,
+    accepts_fragments: bool,
+    fragments: Vec<WatchEvent>,
     /// Whether it asks for what must be refused as well.
-    asks_in_vain: bool,
+    sends_invalid_requests: bool,
     /// Where it is connected.
-    at: Option<(MemberId, StreamId)>,
+    connection: Option<(MemberId, StreamId)>,
     /// Whether it will read, and when is known already.
-    is_pulling: bool,
+    is_read_scheduled: bool,
 }
 
 impl Watcher {
     pub(super) fn new(seed: u64, number: u64, group: &Group, work: WatchWork) -> Self {
         let mut stream = Stream::new(seed, Purpose::Client, 1_000 + number);
-        let watches = stream.between(1, work.watches_max.max(1));
-        let follows = (0..watches).map(|_| draw_follow(&mut stream, group.keys));
-        let follows = follows.collect();
-        let start = work.start.unwrap_or_else(|| WatchStart::draw(&mut stream));
-        let mut habits = Stream::new(seed, Purpose::Client, 1_000_000 + number);
+        let watch_count = stream.between(1, work.watches_max.max(1));
+        let watches = (0..watch_count).map(|_| sample_watch(&mut stream, group.keys));
+        let watches = watches.collect();
+        let start = work
+            .start
+            .unwrap_or_else(|| WatchStart::sample(&mut stream));
+        let mut behavior = Stream::new(seed, Purpose::Client, 1_000_000 + number);
         Self {
-            takes_fragments: habits.chance(400_000),
-            parts: Vec::new(),
-            asks_in_vain: habits.chance(200_000),
+            accepts_fragments: behavior.chance(400_000),
+            fragments: Vec::new(),
+            sends_invalid_requests: behavior.chance(200_000),
             think_ns: group.think_ns,
             target: group.target,
-            restless_ppm: work.restless_ppm,
-            home: None,
+            churn_ppm: work.restless_ppm,
+            probed_member: None,
             events: 0,
             awaits_progress: false,
             start: Some(start),
             progress_notify: stream.chance(500_000),
             stream,
-            follows,
-            asked: Vec::new(),
-            at: None,
-            is_pulling: false,
+            watches,
+            start_revisions: Vec::new(),
+            connection: None,
+            is_read_scheduled: false,
         }
     }
 
     /// One that asks only this member, for what settling writes.
-    fn probe(seed: u64, number: u64, home: MemberId) -> Self {
-        let mut watcher = Self::new(seed, number, &Group::of(Work::Put), WatchWork::USUAL);
-        watcher.home = Some(home);
+    fn probe(seed: u64, number: u64, probed_member: MemberId) -> Self {
+        let mut watcher = Self::new(seed, number, &Group::of(Work::Put), WatchWork::DEFAULT);
+        watcher.probed_member = Some(probed_member);
         watcher.start = Some(WatchStart::Now);
         watcher.think_ns = 1_000_000;
         // It takes the cluster a while to say so.
         watcher.progress_notify = mix(seed).is_multiple_of(RUNS_PER_PROGRESS);
-        watcher.follows = vec![Follow {
+        watcher.watches = vec![WatchChecker {
             key: probe_key(),
             range_end: Bytes::new(),
             prev_kv: false,
@@ -107,36 +109,36 @@ impl Watcher {
     }
 
     fn requests(&self) -> impl Iterator<Item = pb::WatchRequest> {
-        let own = (1..).zip(&self.follows);
-        let refused = self.follows[..1].iter().flat_map(|follow| {
-            let without_keys = Follow {
-                range_end: follow.key.clone(),
-                ..follow.clone()
+        let own = (1..).zip(&self.watches);
+        let invalid = self.watches[..1].iter().flat_map(|watch| {
+            let without_keys = WatchChecker {
+                range_end: watch.key.clone(),
+                ..watch.clone()
             };
             // The first id is taken by then.
-            [(REFUSED_ID, without_keys), (1, follow.clone())]
+            [(INVALID_WATCH_ID, without_keys), (1, watch.clone())]
         });
-        let refused = refused.filter(|_| self.asks_in_vain);
-        let refused = refused.map(|(id, follow)| self.request(id, &follow));
-        own.map(|(id, follow)| self.request(id, follow))
-            .chain(refused)
+        let invalid = invalid.filter(|_| self.sends_invalid_requests);
+        let invalid = invalid.map(|(id, watch)| self.request(id, &watch));
+        own.map(|(id, watch)| self.request(id, watch))
+            .chain(invalid)
     }
 
-    fn request(&self, watch_id: i64, follow: &Follow) -> pb::WatchRequest {
-        let filters = if follow.no_delete {
+    fn request(&self, watch_id: i64, watch: &WatchChecker) -> pb::WatchRequest {
+        let filters = if watch.no_delete {
             vec![FilterType::Nodelete as i32]
         } else {
             Vec::new()
         };
         let create = pb::WatchCreateRequest {
-            key: follow.key.clone(),
-            range_end: follow.range_end.clone(),
-            start_revision: follow.next,
+            key: watch.key.clone(),
+            range_end: watch.range_end.clone(),
+            start_revision: watch.next,
             progress_notify: self.progress_notify,
             filters,
-            prev_kv: follow.prev_kv,
+            prev_kv: watch.prev_kv,
             watch_id,
-            fragment: self.takes_fragments,
+            fragment: self.accepts_fragments,
         };
         pb::WatchRequest {
             request_union: Some(RequestUnion::CreateRequest(create)),
@@ -144,41 +146,45 @@ impl Watcher {
     }
 
     /// Decides where it begins, when it first connects to a store at this revision and compact revision.
-    fn begin(&mut self, revision: i64, compacted: i64) {
+    fn resolve_start_revisions(&mut self, revision: i64, compacted: i64) {
         let (start, stream) = (self.start.take(), &mut self.stream);
-        for follow in &mut self.follows {
-            follow.next = first_revision(start, follow.next, stream, (revision, compacted));
+        for watch in &mut self.watches {
+            watch.next = first_revision(start, watch.next, stream, (revision, compacted));
         }
-        self.asked = self.follows.iter().map(|follow| follow.next).collect();
+        self.start_revisions = self.watches.iter().map(|watch| watch.next).collect();
     }
 
     /// Takes a response: for the watch that it names, or news of how far all of them are.
-    fn hear(
+    fn on_response(
         &mut self,
         facts: &mut Facts,
         ledger: &Ledger,
         response: &pb::WatchResponse,
         bytes_max: usize,
-    ) -> Result<Heard, Violation> {
-        if self.takes_fragments {
+    ) -> Result<WatchOutcome, Violation> {
+        if self.accepts_fragments {
             watch::check_length(facts, response, bytes_max)?;
         }
         if response.fragment {
-            self.parts.extend(response.events.iter().cloned());
-            return Ok(Heard::Going);
+            self.fragments.extend(response.events.iter().cloned());
+            return Ok(WatchOutcome::Going);
         }
-        if self.asks_in_vain && response.created && response.canceled && response.watch_id == -1 {
-            return Ok(Heard::Going);
+        if self.sends_invalid_requests
+            && response.created
+            && response.canceled
+            && response.watch_id == -1
+        {
+            return Ok(WatchOutcome::Going);
         }
-        let is_news = !response.events.is_empty() || response.created;
-        self.awaits_progress &= is_news || response.watch_id == -1;
+        let has_content = !response.events.is_empty() || response.created;
+        self.awaits_progress &= has_content || response.watch_id == -1;
         let mut whole = response.clone();
-        let last = std::mem::replace(&mut whole.events, std::mem::take(&mut self.parts));
+        let last = std::mem::replace(&mut whole.events, std::mem::take(&mut self.fragments));
         whole.events.extend(last);
         let response = &whole;
         let is_for_all = response.watch_id == -1 && response.events.is_empty();
         let mut named: Vec<_> = (1..)
-            .zip(&mut self.follows)
+            .zip(&mut self.watches)
             .filter(|(id, _)| is_for_all || *id == response.watch_id)
             .collect();
         facts.expect("watch.delivery", !named.is_empty(), || {
@@ -187,46 +193,47 @@ impl Watcher {
                 response.watch_id
             )
         })?;
-        let mut heard = Heard::Going;
-        for (_, follow) in &mut named {
-            heard = follow.hear(facts, ledger, response)?;
-            if let Heard::Compacted(revision) = heard {
-                follow.next = revision;
+        let mut status = WatchOutcome::Going;
+        for (_, watch) in &mut named {
+            status = watch.on_response(facts, ledger, response)?;
+            if let WatchOutcome::Compacted(revision) = status {
+                watch.next = revision;
             }
         }
-        Ok(heard)
+        Ok(status)
     }
 
     /// The member that it is connected to, or waits for and no other.
-    pub(super) fn place(&self, number: usize, members: &[MemberId]) -> Option<MemberId> {
-        let waits_for = (self.target == Target::Each).then(|| members[number % members.len()]);
-        let waits_for = self.home.or(waits_for);
-        self.at.map(|(member, _)| member).or(waits_for)
+    pub(super) fn member(&self, number: usize, members: &[MemberId]) -> Option<MemberId> {
+        let pinned = (self.target == Target::Each).then(|| members[number % members.len()]);
+        let pinned = self.probed_member.or(pinned);
+        self.connection.map(|(member, _)| member).or(pinned)
     }
 
     /// Where it is connected, and what it follows.
-    pub(super) fn following(&self) -> Option<(MemberId, &[Follow])> {
-        self.at.map(|(member, _)| (member, &self.follows[..]))
+    pub(super) fn connected_watches(&self) -> Option<(MemberId, &[WatchChecker])> {
+        self.connection
+            .map(|(member, _)| (member, &self.watches[..]))
     }
 
     /// What it has not heard although it is committed.
-    pub(super) fn missing(&self, ledger: &Ledger) -> Option<String> {
-        if self.at.is_none() {
+    pub(super) fn unmet_condition(&self, ledger: &Ledger) -> Option<String> {
+        if self.connection.is_none() {
             return Some(format!(
                 "a watcher is not connected to any member {}",
-                show::list(&self.follows)
+                show::list(&self.watches)
             ));
         }
         if self.awaits_progress {
             return Some(format!(
                 "a watcher has received no progress notification {}",
-                show::list(&self.follows)
+                show::list(&self.watches)
             ));
         }
-        self.follows.iter().find_map(|follow| {
-            let missed = follow.outstanding(ledger).next()?;
+        self.watches.iter().find_map(|watch| {
+            let missed = watch.outstanding(ledger).next()?;
             Some(format!(
-                "a watch is still waiting for an event: {follow} has not received {missed}"
+                "a watch is still waiting for an event: {watch} has not received {missed}"
             ))
         })
     }
@@ -237,14 +244,14 @@ fn watcher_on(number: usize, member: MemberId) -> String {
 }
 
 /// Some keys, and how they are followed.
-fn draw_follow(stream: &mut Stream, keys: u64) -> Follow {
+fn sample_watch(stream: &mut Stream, keys: u64) -> WatchChecker {
     let first = stream.below(keys);
     let range_end = match stream.below(4) {
         0 => Bytes::new(),
         1 => key(first + 3),
         _ => Bytes::from_static(b"\0"),
     };
-    Follow {
+    WatchChecker {
         key: key(first),
         range_end,
         prev_kv: stream.chance(400_000),
@@ -277,10 +284,10 @@ fn first_revision(
 
 impl World {
     /// From now on each of these members must tell of a change, to a watch of its own.
-    pub(super) fn watch_probes(&mut self, members: &BTreeSet<MemberId>) {
+    pub(super) fn start_probe_watchers(&mut self, members: &BTreeSet<MemberId>) {
         for &member in members {
-            let is_there = |watcher: &Watcher| watcher.home == Some(member);
-            let number = self.watchers.iter().position(is_there).unwrap_or_else(|| {
+            let is_probe = |watcher: &Watcher| watcher.probed_member == Some(member);
+            let number = self.watchers.iter().position(is_probe).unwrap_or_else(|| {
                 let number = self.watchers.len();
                 let watcher = Watcher::probe(self.seed, number as u64, member);
                 self.watchers.push(watcher);
@@ -288,20 +295,23 @@ impl World {
             });
             let watcher = &mut self.watchers[number];
             (watcher.events, watcher.awaits_progress) = (0, watcher.progress_notify);
-            self.at(self.now_ns, Event::WatcherConnects(number));
+            self.schedule(self.now_ns, Event::WatcherConnects(number));
         }
     }
 
     /// A member is gone for good: its own watch goes on elsewhere.
-    pub(super) fn leave_home(&mut self, member: MemberId) {
+    pub(super) fn unpin_probe_watcher(&mut self, member: MemberId) {
         for watcher in &mut self.watchers {
-            watcher.home = watcher.home.filter(|home| *home != member);
+            watcher.probed_member = watcher.probed_member.filter(|probed| *probed != member);
         }
     }
 
     /// Whether a member has told its own watch of a change.
-    pub(super) fn has_told(&self, member: MemberId) -> bool {
-        let mut own = self.watchers.iter().filter(|it| it.home == Some(member));
+    pub(super) fn has_delivered_watch_event(&self, member: MemberId) -> bool {
+        let mut own = self
+            .watchers
+            .iter()
+            .filter(|it| it.probed_member == Some(member));
         own.all(|watcher| watcher.events > 0)
     }
 
@@ -309,12 +319,12 @@ impl World {
         let members = self.members();
         let leader = self.leader();
         let watcher = &mut self.watchers[number];
-        if watcher.at.is_some() {
+        if watcher.connection.is_some() {
             return;
         }
         let leader = leader.filter(|_| members.len() > 1);
         let member = match (watcher.target, leader) {
-            _ if watcher.home.is_some() => watcher.home.expect("just looked at"),
+            _ if watcher.probed_member.is_some() => watcher.probed_member.expect("just looked at"),
             (Target::Each, _) => members[number % members.len()],
             (Target::Leader, Some(leader)) => leader,
             (Target::Follower, Some(leader)) => {
@@ -327,33 +337,33 @@ impl World {
         let machine = self.machines.get_mut(&member).expect("a member");
         let now = machine.clock.read(self.now_ns);
         let Some(process) = machine.process.as_mut().filter(|_| !machine.is_paused) else {
-            return self.at(self.now_ns + retry_ns, Event::WatcherConnects(number));
+            return self.schedule(self.now_ns + retry_ns, Event::WatcherConnects(number));
         };
         let view = process.node.view();
         let (start, revision) = (watcher.start, view.revision().0);
-        watcher.begin(revision, view.compact_revision().0);
+        watcher.resolve_start_revisions(revision, view.compact_revision().0);
         let stream = process.hub.open(now);
         process.streams.insert(stream, number);
         for request in watcher.requests() {
             process.hub.handle(now, stream, request, &view);
         }
-        watcher.at = Some((member, stream));
-        let next = watcher.follows[0].next;
-        self.mark_watch(start, next, revision);
-        self.note("is watched", member, next as u64);
-        self.tell_watch(number);
-        self.turn_at(member, self.now_ns + 1_000);
+        watcher.connection = Some((member, stream));
+        let next = watcher.watches[0].next;
+        self.cover_watch(start, next, revision);
+        self.trace_member_event("is watched", member, next as u64);
+        self.record_watcher_state(number);
+        self.schedule_step(member, self.now_ns + 1_000);
     }
 
     /// Its member is gone; it goes on at another one.
-    pub(super) fn watcher_is_cut_off(&mut self, number: usize) {
+    pub(super) fn on_watcher_disconnected(&mut self, number: usize) {
         let watcher = &mut self.watchers[number];
-        watcher.at = None;
-        watcher.parts.clear();
-        watcher.is_pulling = false;
+        watcher.connection = None;
+        watcher.fragments.clear();
+        watcher.is_read_scheduled = false;
         let after_ns = watcher.stream.with_tail(100_000_000);
-        self.tell_watch(number);
-        self.at(self.now_ns + after_ns, Event::WatcherConnects(number));
+        self.record_watcher_state(number);
+        self.schedule(self.now_ns + after_ns, Event::WatcherConnects(number));
     }
 
     /// After a turn: the hub follows the store, and those that have something to hear will read it.
@@ -374,7 +384,7 @@ impl World {
             .filter_map(|stream| process.streams.get(stream).copied())
             .collect();
         for number in numbers {
-            self.pull_later(member, number);
+            self.schedule_watch_read(member, number);
         }
         Ok(())
     }
@@ -384,11 +394,15 @@ impl World {
         let process = self.machines[&member].process.as_ref();
         let process = process.expect("a running member");
         for (stream, number) in &process.streams {
-            let Watcher { follows, asked, .. } = &self.watchers[*number];
-            for (id, (follow, asked)) in (1..).zip(follows.iter().zip(asked)) {
+            let Watcher {
+                watches,
+                start_revisions: requested,
+                ..
+            } = &self.watchers[*number];
+            for (id, (watch, requested)) in (1..).zip(watches.iter().zip(requested)) {
                 if let Some(cursor) = process.hub.cursor(*stream, id) {
-                    follow
-                        .check_cursor(&mut Facts::new(), &self.ledger, *asked, cursor)
+                    watch
+                        .check_cursor(&mut Facts::new(), &self.ledger, *requested, cursor)
                         .map_err(|it| it.with_context(&watcher_on(*number, member)))?;
                 }
             }
@@ -396,26 +410,34 @@ impl World {
         Ok(())
     }
 
-    fn pull_later(&mut self, member: MemberId, number: usize) {
-        let is_safety = self.is_safety();
+    fn schedule_watch_read(&mut self, member: MemberId, number: usize) {
+        let is_injecting_faults = self.is_injecting_faults();
         let watcher = &mut self.watchers[number];
-        let pause_ns = if is_safety {
+        let pause_ns = if is_injecting_faults {
             watcher.think_ns
         } else {
             1_000_000
         };
-        if !std::mem::replace(&mut watcher.is_pulling, true) {
+        if !std::mem::replace(&mut watcher.is_read_scheduled, true) {
             let after_ns = watcher.stream.with_tail(pause_ns);
-            self.in_process(self.now_ns + after_ns, member, Doing::Pull(number));
+            self.schedule_in_process(
+                self.now_ns + after_ns,
+                member,
+                ProcessEvent::ReadWatchStream(number),
+            );
         }
     }
 
     /// The watcher reads what there is.
-    pub(super) fn pull(&mut self, member: MemberId, number: usize) -> Result<(), Violation> {
-        self.watchers[number].is_pulling = false;
-        for _ in 0..RESPONSES_PER_PULL {
+    pub(super) fn read_watch_stream(
+        &mut self,
+        member: MemberId,
+        number: usize,
+    ) -> Result<(), Violation> {
+        self.watchers[number].is_read_scheduled = false;
+        for _ in 0..RESPONSES_PER_READ {
             let watcher = &mut self.watchers[number];
-            let Some((_, stream)) = watcher.at.filter(|(at, _)| *at == member) else {
+            let Some((_, stream)) = watcher.connection.filter(|(at, _)| *at == member) else {
                 return Ok(());
             };
             let machine = self.machines.get_mut(&member).expect("a member");
@@ -423,8 +445,8 @@ impl World {
             let view = process.node.view();
             let Some(response) = process.hub.next(stream, &view) else {
                 // The hub may name it again at once: reading far is done in slices.
-                self.turn_at(member, self.now_ns + 1_000);
-                self.has_left(member, number);
+                self.schedule_step(member, self.now_ns + 1_000);
+                self.maybe_churn_watcher(member, number);
                 return Ok(());
             };
             let words = [6, member.0, number as u64];
@@ -436,27 +458,27 @@ impl World {
                         format_args!(
                             "watch {}: {}",
                             response.watch_id,
-                            words::watch(&response).text
+                            summary::watch(&response).text
                         ),
                     )
                 });
-            self.tell_watcher(number, &response);
+            self.record_watch_response(number, &response);
             let watcher = &mut self.watchers[number];
             watcher.events += response.events.len() as u64;
-            if self.corruption.is_anybody() {
+            if self.corruption.any_altered() {
                 continue; // What it heard may come from altered data.
             }
             let bytes_max = self.options.load.watch_response_bytes_max;
-            let heard = watcher.hear(&mut self.facts, &self.ledger, &response, bytes_max);
-            let heard = heard.map_err(|it| it.with_context(&watcher_on(number, member)))?;
-            self.tell_watch(number);
-            match heard {
-                Heard::Going => {}
-                Heard::Compacted(_) => {
+            let status = watcher.on_response(&mut self.facts, &self.ledger, &response, bytes_max);
+            let status = status.map_err(|it| it.with_context(&watcher_on(number, member)))?;
+            self.record_watcher_state(number);
+            match status {
+                WatchOutcome::Going => {}
+                WatchOutcome::Compacted(_) => {
                     self.count("watch compacted");
                     self.reconnect(member, stream, number);
                 }
-                Heard::Cancelled => {
+                WatchOutcome::Cancelled => {
                     let detail = format!(
                         "{} unexpectedly canceled a watch of watcher {number}, with the reason {}",
                         show::member(member),
@@ -466,21 +488,21 @@ impl World {
                 }
             }
         }
-        if self.has_left(member, number) {
+        if self.maybe_churn_watcher(member, number) {
             return Ok(());
         }
-        self.pull_later(member, number);
+        self.schedule_watch_read(member, number);
         Ok(())
     }
 
     /// Now and then a watcher asks how far it is, or goes on at another member.
-    fn has_left(&mut self, member: MemberId, number: usize) -> bool {
-        let (now_ns, is_safety) = (self.now_ns, self.is_safety());
+    fn maybe_churn_watcher(&mut self, member: MemberId, number: usize) -> bool {
+        let (now_ns, is_injecting_faults) = (self.now_ns, self.is_injecting_faults());
         let watcher = &mut self.watchers[number];
-        let Some((_, stream)) = watcher.at.filter(|(at, _)| *at == member) else {
+        let Some((_, stream)) = watcher.connection.filter(|(at, _)| *at == member) else {
             return true;
         };
-        if !is_safety || !watcher.stream.chance(watcher.restless_ppm) {
+        if !is_injecting_faults || !watcher.stream.chance(watcher.churn_ppm) {
             return false;
         }
         if watcher.stream.chance(300_000) {
@@ -505,7 +527,7 @@ impl World {
         let process = machine.process.as_mut().expect("a running member");
         process.hub.close(stream);
         process.streams.remove(&stream);
-        self.watcher_is_cut_off(number);
+        self.on_watcher_disconnected(number);
     }
 }
 
@@ -515,28 +537,28 @@ mod tests {
     use crate::model::Model;
 
     #[test]
-    fn a_response_for_a_watch_that_is_not_on_the_stream_is_seen() {
+    fn response_with_unknown_watch_id_is_a_violation() {
         let work = WatchWork {
             watches_max: 3,
-            ..WatchWork::USUAL
+            ..WatchWork::DEFAULT
         };
         let group = Group::of(Work::Watch(work));
         let mut watcher = (0..20)
             .map(|number| Watcher::new(1, number, &group, work))
-            .find(|watcher| watcher.follows.len() == 3)
+            .find(|watcher| watcher.watches.len() == 3)
             .expect("some have three");
         let ledger = Ledger::new(Model::new(1));
-        let mut hear = |watch_id| {
+        let mut receive = |watch_id| {
             let response = pb::WatchResponse {
                 watch_id,
                 created: true,
                 ..pb::WatchResponse::default()
             };
-            watcher.hear(&mut Facts::new(), &ledger, &response, 2 << 20)
+            watcher.on_response(&mut Facts::new(), &ledger, &response, 2 << 20)
         };
-        assert_eq!(hear(1), Ok(Heard::Going));
-        assert_eq!(hear(3), Ok(Heard::Going));
-        assert_eq!(hear(4).unwrap_err().property, "watch.delivery");
-        assert_eq!(hear(0).unwrap_err().property, "watch.delivery");
+        assert_eq!(receive(1), Ok(WatchOutcome::Going));
+        assert_eq!(receive(3), Ok(WatchOutcome::Going));
+        assert_eq!(receive(4).unwrap_err().property, "watch.delivery");
+        assert_eq!(receive(0).unwrap_err().property, "watch.delivery");
     }
 }

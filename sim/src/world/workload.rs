@@ -13,7 +13,7 @@ use quorate_proto::etcdserverpb::request_op::Request;
 use super::clients::Client;
 use crate::check::show;
 use crate::load::Work;
-use crate::record::words::{self, Told};
+use crate::record::summary::{self, Summary};
 
 /// One operation of a client.
 #[derive(Clone, Debug)]
@@ -23,7 +23,7 @@ pub(super) enum Call {
     /// A linearizable read.
     Read(pb::RangeRequest),
     /// A read of what the member has.
-    LocalRead(pb::RangeRequest),
+    SerializableRead(pb::RangeRequest),
     /// A transaction that changes nothing.
     ReadTxn(pb::TxnRequest),
     /// A renewal of a lease.
@@ -41,7 +41,7 @@ pub(super) enum Call {
     /// Leadership to another member.
     Transfer,
     /// Other members.
-    Change(MembersChange),
+    ChangeMembers(MembersChange),
 }
 
 impl Call {
@@ -49,44 +49,44 @@ impl Call {
     pub(super) fn digest(&self) -> Vec<u8> {
         match self {
             Self::Propose(request) => request.encode_to_vec(),
-            Self::Read(range) | Self::LocalRead(range) => range.encode_to_vec(),
+            Self::Read(range) | Self::SerializableRead(range) => range.encode_to_vec(),
             Self::ReadTxn(txn) => txn.encode_to_vec(),
             Self::Renew(id) | Self::TimeToLive(id) => id.to_be_bytes().to_vec(),
             Self::Leases | Self::Checkpoint | Self::Backup | Self::Transfer => Vec::new(),
             Self::Permit(..) => format!("{self:?}").into_bytes(),
-            Self::Change(change) => format!("{change:?}").into_bytes(),
+            Self::ChangeMembers(change) => format!("{change:?}").into_bytes(),
         }
     }
 }
 
 impl Call {
     /// What it is, in a few words.
-    pub(super) fn tell(&self) -> Told {
+    pub(super) fn describe(&self) -> Summary {
         let text = match self {
-            Self::Propose(request) => return words::proposal(request),
-            Self::Read(range) => return words::range(range),
-            Self::LocalRead(range) => {
-                let told = words::range(range);
-                return Told {
-                    text: format!("{} (serializable)", told.text),
-                    ..told
+            Self::Propose(request) => return summary::proposal(request),
+            Self::Read(range) => return summary::range(range),
+            Self::SerializableRead(range) => {
+                let description = summary::range(range);
+                return Summary {
+                    text: format!("{} (serializable)", description.text),
+                    ..description
                 };
             }
-            Self::ReadTxn(txn) => return words::txn(txn),
+            Self::ReadTxn(txn) => return summary::txn(txn),
             Self::Renew(lease) => format!("renew lease {lease}"),
             Self::TimeToLive(lease) => format!("get the TTL of lease {lease}"),
             Self::Leases => "list leases".to_owned(),
             Self::Permit(lease, writes) => {
-                let what = if *writes { "renew" } else { "inspect" };
+                let action = if *writes { "renew" } else { "inspect" };
                 format!(
-                    "check permission to {what} {}",
+                    "check permission to {action} {}",
                     lease.map_or("all leases".to_owned(), |it| format!("lease {it}"))
                 )
             }
             Self::Checkpoint => "write a checkpoint".to_owned(),
             Self::Backup => "take a backup".to_owned(),
             Self::Transfer => "transfer leadership".to_owned(),
-            Self::Change(change) => match change {
+            Self::ChangeMembers(change) => match change {
                 MembersChange::Add(new) if new.is_learner => {
                     format!("add learner {}", show::member(new.id))
                 }
@@ -100,7 +100,7 @@ impl Call {
                 ),
             },
         };
-        Told {
+        Summary {
             text,
             keys: Vec::new(),
         }
@@ -109,7 +109,7 @@ impl Call {
 
 impl fmt::Display for Call {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.tell().text)
+        f.write_str(&self.describe().text)
     }
 }
 
@@ -152,14 +152,14 @@ pub(super) fn txn(txn: pb::TxnRequest) -> Call {
 
 fn read(range: pb::RangeRequest, is_local: bool) -> Call {
     if is_local {
-        Call::LocalRead(range)
+        Call::SerializableRead(range)
     } else {
         Call::Read(range)
     }
 }
 
 /// One key, as it is now.
-pub(super) fn one(key: Bytes) -> pb::RangeRequest {
+pub(super) fn get_key(key: Bytes) -> pb::RangeRequest {
     pb::RangeRequest {
         key,
         ..pb::RangeRequest::default()
@@ -205,9 +205,9 @@ pub(super) fn probe_put(number: u64) -> Call {
 
 impl Client {
     /// The next operation.
-    pub(super) fn draw_call(&mut self, now_ns: u64) -> Call {
+    pub(super) fn next_call(&mut self, now_ns: u64) -> Call {
         if let Some(session) = &mut self.session {
-            return session.next(now_ns, self.revision_seen, &mut self.stream);
+            return session.next_call(now_ns, self.revision_seen, &mut self.stream);
         }
         match self.group.work {
             Work::Mixed {
@@ -216,62 +216,62 @@ impl Client {
                 lease_ttl_max,
             } => {
                 if self.stream.chance(compaction_ppm) {
-                    self.draw_compaction(12)
+                    self.sample_compaction(12)
                 } else if self.stream.chance(lease_ppm) {
-                    self.draw_lease_call(lease_ttl_max)
+                    self.sample_lease_call(lease_ttl_max)
                 } else {
-                    self.draw_mixed()
+                    self.sample_mixed_call()
                 }
             }
-            Work::Put => put(self.draw_put()),
-            Work::Get { is_local } => read(self.draw_get(), is_local),
-            Work::Range { is_local } => read(self.draw_range(), is_local),
-            Work::Delete => delete(self.draw_delete()),
-            Work::Txn => txn(self.draw_txn()),
-            Work::ReadTxn => Call::ReadTxn(self.draw_read_txn()),
-            Work::Swap => self.draw_chain(),
-            Work::Register => self.draw_register(),
-            Work::Compaction { behind_max } => self.draw_compaction(behind_max),
+            Work::Put => put(self.sample_put()),
+            Work::Get { is_local } => read(self.sample_get(), is_local),
+            Work::Range { is_local } => read(self.sample_range(), is_local),
+            Work::Delete => delete(self.sample_delete()),
+            Work::Txn => txn(self.sample_txn()),
+            Work::ReadTxn => Call::ReadTxn(self.sample_read_txn()),
+            Work::Swap => self.sample_cas_call(),
+            Work::Register => self.sample_register_call(),
+            Work::Compaction { behind_max } => self.sample_compaction(behind_max),
             Work::Checkpoint => Call::Checkpoint,
             Work::Backup => Call::Backup,
-            Work::Auth | Work::Login => self.draw_as_user(),
-            Work::Selection => self.draw_selection(),
-            Work::Bulk => self.draw_bulk(),
+            Work::Auth | Work::Login => self.sample_auth_call(),
+            Work::Selection => self.sample_filtered_range(),
+            Work::Bulk => self.sample_bulk_call(),
             Work::Lease(_) | Work::Lock(_) | Work::Election(_) | Work::Watch(_) => {
                 unreachable!("sessions and watchers are not drawn here")
             }
         }
     }
 
-    fn draw_mixed(&mut self) -> Call {
+    fn sample_mixed_call(&mut self) -> Call {
         match self.stream.below(100) {
-            0..=29 => put(self.draw_put()),
-            30..=44 => Call::Read(self.draw_range()),
-            45..=56 => Call::LocalRead(self.draw_range()),
-            57..=66 => delete(self.draw_delete()),
+            0..=29 => put(self.sample_put()),
+            30..=44 => Call::Read(self.sample_range()),
+            45..=56 => Call::SerializableRead(self.sample_range()),
+            57..=66 => delete(self.sample_delete()),
             67..=80 => {
-                let request = self.draw_put();
-                txn(self.swap(request))
+                let request = self.sample_put();
+                txn(self.compare_and_swap(request))
             }
-            81..=97 => txn(self.draw_txn()),
+            81..=97 => txn(self.sample_txn()),
             98 => Call::Backup,
             _ => Call::Checkpoint,
         }
     }
 
     /// Reads a key, and swaps it the next time.
-    fn draw_chain(&mut self) -> Call {
-        if let Some(key) = self.chain.take() {
-            let request = self.draw_put();
-            return txn(self.swap(pb::PutRequest { key, ..request }));
+    fn sample_cas_call(&mut self) -> Call {
+        if let Some(key) = self.cas_key.take() {
+            let request = self.sample_put();
+            return txn(self.compare_and_swap(pb::PutRequest { key, ..request }));
         }
-        let get = self.draw_get();
-        self.chain = Some(get.key.clone());
+        let get = self.sample_get();
+        self.cas_key = Some(get.key.clone());
         Call::Read(get)
     }
 
     /// Something that can be judged without knowing the log: a single key that only such operations touch.
-    fn draw_register(&mut self) -> Call {
+    fn sample_register_call(&mut self) -> Call {
         let key = register(self.stream.below(self.group.keys));
         let value = Bytes::from(format!("{}.{}", self.number, self.operation));
         let request = pb::PutRequest {
@@ -281,15 +281,15 @@ impl Client {
         };
         match self.stream.below(100) {
             0..=29 => put(request),
-            30..=59 => Call::Read(one(key)),
+            30..=59 => Call::Read(get_key(key)),
             60..=64 => {
-                let compare = self.is_as_seen(key);
+                let compare = self.unchanged_since_read(key);
                 Call::ReadTxn(pb::TxnRequest {
                     compare: vec![compare],
                     ..pb::TxnRequest::default()
                 })
             }
-            65..=89 => txn(self.swap(request)),
+            65..=89 => txn(self.compare_and_swap(request)),
             _ => delete(pb::DeleteRangeRequest {
                 key,
                 ..pb::DeleteRangeRequest::default()
@@ -297,7 +297,7 @@ impl Client {
         }
     }
 
-    fn draw_compaction(&mut self, behind_max: u64) -> Call {
+    fn sample_compaction(&mut self, behind_max: u64) -> Call {
         let revision = self.revision_seen - self.stream.below(behind_max.max(1)) as i64 + 1;
         let compaction = pb::CompactionRequest {
             revision: revision.max(1),
@@ -306,7 +306,7 @@ impl Client {
         propose(|request| request.compaction = Some(compaction))
     }
 
-    fn draw_lease_call(&mut self, ttl_max: u64) -> Call {
+    fn sample_lease_call(&mut self, ttl_max: u64) -> Call {
         let known = (!self.leases.is_empty()).then(|| *self.stream.pick(&self.leases));
         match (self.stream.below(10), known) {
             (0..=3, _) | (_, None) => {
@@ -325,11 +325,11 @@ impl Client {
         }
     }
 
-    fn draw_key(&mut self) -> Bytes {
+    fn sample_key(&mut self) -> Bytes {
         key(self.stream.below(self.group.keys))
     }
 
-    pub(super) fn draw_put(&mut self) -> pb::PutRequest {
+    pub(super) fn sample_put(&mut self) -> pb::PutRequest {
         let length = self.stream.below(self.group.value_bytes_max + 1) as usize;
         let tag = format!("{}.{}", self.number, self.operation);
         let value: Vec<u8> = tag.bytes().cycle().take(length).collect();
@@ -339,7 +339,7 @@ impl Client {
         };
         let ignores_value = self.stream.chance(30_000);
         pb::PutRequest {
-            key: self.draw_key(),
+            key: self.sample_key(),
             value: if ignores_value {
                 Bytes::new()
             } else {
@@ -352,8 +352,8 @@ impl Client {
         }
     }
 
-    pub(super) fn draw_delete(&mut self) -> pb::DeleteRangeRequest {
-        let (key, range_end) = self.draw_keys();
+    pub(super) fn sample_delete(&mut self) -> pb::DeleteRangeRequest {
+        let (key, range_end) = self.sample_key_range();
         pb::DeleteRangeRequest {
             key,
             range_end,
@@ -362,7 +362,7 @@ impl Client {
     }
 
     /// One key, a few, or all from one on.
-    pub(super) fn draw_keys(&mut self) -> (Bytes, Bytes) {
+    pub(super) fn sample_key_range(&mut self) -> (Bytes, Bytes) {
         let first = self.stream.below(self.group.keys);
         let end = match self.stream.below(10) {
             0..=6 => Bytes::new(),
@@ -372,8 +372,8 @@ impl Client {
         (key(first), end)
     }
 
-    pub(super) fn draw_range(&mut self) -> pb::RangeRequest {
-        let (key, range_end) = self.draw_keys();
+    pub(super) fn sample_range(&mut self) -> pb::RangeRequest {
+        let (key, range_end) = self.sample_key_range();
         let is_old = self.stream.chance(250_000);
         let back = self.stream.below(20) as i64 - 2;
         pb::RangeRequest {
@@ -396,10 +396,10 @@ impl Client {
     }
 
     /// Some of a range, by revisions or by order.
-    fn draw_selection(&mut self) -> Call {
-        let range = self.draw_range();
+    fn sample_filtered_range(&mut self) -> Call {
+        let range = self.sample_range();
         let (is_local, seen) = (self.stream.chance(500_000), self.revision_seen.max(1));
-        let known: Vec<_> = self.revisions.values().copied().chain([seen]).collect();
+        let known: Vec<_> = self.mod_revisions.values().copied().chain([seen]).collect();
         let mut bound = || match self.stream.below(6) {
             0 => self.stream.between(1, seen as u64) as i64,
             1 => *self.stream.pick(&known),
@@ -417,37 +417,37 @@ impl Client {
         read(range, is_local)
     }
 
-    fn draw_get(&mut self) -> pb::RangeRequest {
-        one(self.draw_key())
+    fn sample_get(&mut self) -> pb::RangeRequest {
+        get_key(self.sample_key())
     }
 
     /// Puts this if the key is as it was seen last, else reads it.
-    fn swap(&self, put: pb::PutRequest) -> pb::TxnRequest {
-        let read = one(put.key.clone());
+    fn compare_and_swap(&self, put: pb::PutRequest) -> pb::TxnRequest {
+        let read = get_key(put.key.clone());
         pb::TxnRequest {
-            compare: vec![self.is_as_seen(put.key.clone())],
+            compare: vec![self.unchanged_since_read(put.key.clone())],
             success: vec![operation(Request::RequestPut(put))],
             failure: vec![operation(Request::RequestRange(read))],
         }
     }
 
     /// The condition that a key is as it was seen last.
-    fn is_as_seen(&self, key: Bytes) -> pb::Compare {
-        let seen = self.revisions.get(&key).copied().unwrap_or(0);
+    fn unchanged_since_read(&self, key: Bytes) -> pb::Compare {
+        let seen = self.mod_revisions.get(&key).copied().unwrap_or(0);
         equals(key, TargetUnion::ModRevision(seen))
     }
 
     /// A transaction that changes nothing; in half of them there is nothing but conditions, if there are any.
-    fn draw_read_txn(&mut self) -> pb::TxnRequest {
+    fn sample_read_txn(&mut self) -> pb::TxnRequest {
         let compares = self.stream.below(3);
-        let compare = (0..compares).map(|_| self.draw_compare()).collect();
+        let compare = (0..compares).map(|_| self.sample_compare()).collect();
         let ranges_max = 3 * self.stream.below(2);
         let serializable = self.stream.chance(300_000);
         let mut ranges = || -> Vec<_> {
             let count = self.stream.below(ranges_max + 1);
             let range = |_| pb::RangeRequest {
                 serializable,
-                ..self.draw_range()
+                ..self.sample_range()
             };
             let ranges = (0..count).map(range).map(Request::RequestRange);
             ranges.map(operation).collect()
@@ -460,41 +460,41 @@ impl Client {
     }
 
     /// A transaction of anything, as long as it is a legal one that writes.
-    pub(super) fn draw_txn(&mut self) -> pb::TxnRequest {
+    pub(super) fn sample_txn(&mut self) -> pb::TxnRequest {
         loop {
-            let txn = self.draw_any_txn(2);
+            let txn = self.sample_any_txn(2);
             if check_txn(&txn, 128).is_ok() && !quorate_core::request::is_read_only(&txn) {
                 return txn;
             }
         }
     }
 
-    fn draw_any_txn(&mut self, depth: u32) -> pb::TxnRequest {
+    fn sample_any_txn(&mut self, depth: u32) -> pb::TxnRequest {
         let compares = self.stream.below(3);
         pb::TxnRequest {
-            compare: (0..compares).map(|_| self.draw_compare()).collect(),
-            success: self.draw_operations(depth),
-            failure: self.draw_operations(depth),
+            compare: (0..compares).map(|_| self.sample_compare()).collect(),
+            success: self.sample_operations(depth),
+            failure: self.sample_operations(depth),
         }
     }
 
-    fn draw_operations(&mut self, depth: u32) -> Vec<pb::RequestOp> {
+    fn sample_operations(&mut self, depth: u32) -> Vec<pb::RequestOp> {
         let count = self.stream.below(4);
         let mut operations = Vec::new();
         for _ in 0..count {
             operations.push(operation(match self.stream.below(10) {
-                0..=4 => Request::RequestPut(self.draw_put()),
-                5 | 6 => Request::RequestDeleteRange(self.draw_delete()),
-                7 if depth > 0 => Request::RequestTxn(self.draw_any_txn(depth - 1)),
-                _ => Request::RequestRange(self.draw_range()),
+                0..=4 => Request::RequestPut(self.sample_put()),
+                5 | 6 => Request::RequestDeleteRange(self.sample_delete()),
+                7 if depth > 0 => Request::RequestTxn(self.sample_any_txn(depth - 1)),
+                _ => Request::RequestRange(self.sample_range()),
             }));
         }
         operations
     }
 
-    fn draw_compare(&mut self) -> pb::Compare {
-        let (key, range_end) = self.draw_keys();
-        let seen = self.revisions.get(&key).copied().unwrap_or(0);
+    fn sample_compare(&mut self) -> pb::Compare {
+        let (key, range_end) = self.sample_key_range();
+        let seen = self.mod_revisions.get(&key).copied().unwrap_or(0);
         let (target, operand) = match self.stream.below(5) {
             0 => (
                 CompareTarget::Version,

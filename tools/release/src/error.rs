@@ -11,15 +11,15 @@ pub(crate) enum Error {
     #[error("cannot write {}: {error}", path.display())]
     Write { path: PathBuf, error: io::Error },
     #[error("{} is not a Linux executable for x86_64 or aarch64", .0.display())]
-    NoProgram(PathBuf),
+    NotExecutable(PathBuf),
     #[error("{} links against {library}, which is not installed on this machine", path.display())]
-    NoLibrary { path: PathBuf, library: String },
+    MissingLibrary { path: PathBuf, library: String },
     #[error("the binaries were built for different CPU architectures")]
-    Mixed,
+    MixedArchitectures,
     #[error("cannot read the cargo-auditable dependency list in {}: {error}", path.display())]
-    Unlisted { path: PathBuf, error: String },
+    NoAuditData { path: PathBuf, error: String },
     #[error("{} is not a CycloneDX SBOM in JSON format", .0.display())]
-    NoList(PathBuf),
+    InvalidSbom(PathBuf),
     #[error("the SBOM {} is missing these crates: {}", path.display(), crates.join(", "))]
-    Lacking { path: PathBuf, crates: Vec<String> },
+    MissingCrates { path: PathBuf, crates: Vec<String> },
 }

@@ -19,11 +19,11 @@ use crate::layer::Layer;
 const NAME: &str = "quorate";
 
 /// Where a container starts, and where data lie if no flag says otherwise: as in etcd's image.
-const DATA: &str = "/var/lib/etcd/";
+const WORKING_DIR: &str = "/var/lib/etcd/";
 
 /// What an image says of itself.
 #[derive(Debug)]
-pub(crate) struct About<'a> {
+pub(crate) struct ImageMetadata<'a> {
     pub(crate) architecture: &'a str,
     pub(crate) version: &'a str,
     pub(crate) revision: &'a str,
@@ -32,22 +32,22 @@ pub(crate) struct About<'a> {
 
 /// A part of the image, which others name by its digest.
 struct Blob {
-    kind: &'static str,
+    media_type: &'static str,
     digest: String,
     content: Vec<u8>,
 }
 
 impl Blob {
-    fn new(kind: &'static str, content: Vec<u8>) -> Self {
+    fn new(media_type: &'static str, content: Vec<u8>) -> Self {
         Self {
-            kind,
+            media_type,
             digest: digest(&content),
             content,
         }
     }
 
-    fn json(kind: &'static str, content: &Value) -> Self {
-        Self::new(kind, content.to_string().into_bytes())
+    fn json(media_type: &'static str, content: &Value) -> Self {
+        Self::new(media_type, content.to_string().into_bytes())
     }
 
     fn path(&self) -> String {
@@ -56,7 +56,7 @@ impl Blob {
 
     fn descriptor(&self) -> Value {
         json!({
-            "mediaType": self.kind,
+            "mediaType": self.media_type,
             "digest": format!("sha256:{}", self.digest),
             "size": self.content.len(),
         })
@@ -68,20 +68,24 @@ fn digest(content: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-pub(crate) fn write(layer: &Layer, about: &About<'_>, to: impl Write) -> io::Result<()> {
-    let mut files = Vec::new();
-    layer.write(about.created, &mut files)?;
+pub(crate) fn write(
+    layer: &Layer,
+    metadata: &ImageMetadata<'_>,
+    writer: impl Write,
+) -> io::Result<()> {
+    let mut layer_tar = Vec::new();
+    layer.write(metadata.created, &mut layer_tar)?;
     // The encoder writes no time and no name.
-    let mut packed = GzEncoder::new(Vec::new(), Compression::default());
-    packed.write_all(&files)?;
-    let packed = Blob::new(
+    let mut compressed = GzEncoder::new(Vec::new(), Compression::default());
+    compressed.write_all(&layer_tar)?;
+    let compressed = Blob::new(
         "application/vnd.oci.image.layer.v1.tar+gzip",
-        packed.finish()?,
+        compressed.finish()?,
     );
 
     let config = Blob::json(
         "application/vnd.oci.image.config.v1+json",
-        &config(about, &digest(&files)),
+        &config(metadata, &digest(&layer_tar)),
     );
     let manifest = Blob::json(
         "application/vnd.oci.image.manifest.v1+json",
@@ -89,22 +93,23 @@ pub(crate) fn write(layer: &Layer, about: &About<'_>, to: impl Write) -> io::Res
             "schemaVersion": 2,
             "mediaType": "application/vnd.oci.image.manifest.v1+json",
             "config": config.descriptor(),
-            "layers": [packed.descriptor()],
-            "annotations": labels(about),
+            "layers": [compressed.descriptor()],
+            "annotations": labels(metadata),
         }),
     );
-    let tag = format!("{NAME}:{}", about.version);
-    let mut named = manifest.descriptor();
-    named["annotations"] = json!({
-        "org.opencontainers.image.ref.name": about.version,
+    let tag = format!("{NAME}:{}", metadata.version);
+    let mut descriptor = manifest.descriptor();
+    descriptor["annotations"] = json!({
+        "org.opencontainers.image.ref.name": metadata.version,
         "io.containerd.image.name": format!("docker.io/library/{tag}"),
     });
     let index = json!({
         "schemaVersion": 2,
         "mediaType": "application/vnd.oci.image.index.v1+json",
-        "manifests": [named],
+        "manifests": [descriptor],
     });
-    let docker = json!([{ "Config": config.path(), "RepoTags": [tag], "Layers": [packed.path()] }]);
+    let docker =
+        json!([{ "Config": config.path(), "RepoTags": [tag], "Layers": [compressed.path()] }]);
 
     let mut parts = vec![
         (
@@ -114,12 +119,12 @@ pub(crate) fn write(layer: &Layer, about: &About<'_>, to: impl Write) -> io::Res
         ("index.json".to_owned(), index.to_string().into_bytes()),
         ("manifest.json".to_owned(), docker.to_string().into_bytes()),
     ];
-    parts.extend([config, manifest, packed].map(|blob| (blob.path(), blob.content)));
-    let mut tar = Builder::new(to);
+    parts.extend([config, manifest, compressed].map(|blob| (blob.path(), blob.content)));
+    let mut tar = Builder::new(writer);
     for (path, content) in parts {
         let mut header = Header::new_gnu();
         header.set_mode(0o644);
-        header.set_mtime(about.created.into());
+        header.set_mtime(metadata.created.into());
         header.set_size(content.len() as u64);
         tar.append_data(&mut header, path, content.as_slice())?;
     }
@@ -128,10 +133,10 @@ pub(crate) fn write(layer: &Layer, about: &About<'_>, to: impl Write) -> io::Res
 
 /// How a container starts: with the command, ports and folder of etcd's image, and no entry point, so that
 /// `docker run IMAGE etcdctl version` works.
-fn config(about: &About<'_>, files: &str) -> Value {
-    let created = created(about);
+fn config(metadata: &ImageMetadata<'_>, layer_digest: &str) -> Value {
+    let created = created(metadata);
     json!({
-        "architecture": about.architecture,
+        "architecture": metadata.architecture,
         "os": "linux",
         "created": created,
         "config": {
@@ -141,27 +146,27 @@ fn config(about: &About<'_>, files: &str) -> Value {
                 "SSL_CERT_FILE=/etc/ssl/certs/ca-certificates.crt",
             ],
             "ExposedPorts": { "2379/tcp": {}, "2380/tcp": {} },
-            "Labels": labels(about),
-            "WorkingDir": DATA,
+            "Labels": labels(metadata),
+            "WorkingDir": WORKING_DIR,
         },
-        "rootfs": { "type": "layers", "diff_ids": [format!("sha256:{files}")] },
+        "rootfs": { "type": "layers", "diff_ids": [format!("sha256:{layer_digest}")] },
         "history": [{ "created": created, "created_by": "quorate-release" }],
     })
 }
 
-fn labels(about: &About<'_>) -> Value {
+fn labels(metadata: &ImageMetadata<'_>) -> Value {
     json!({
         "org.opencontainers.image.title": NAME,
         "org.opencontainers.image.description": "A drop-in replacement for etcd v3",
-        "org.opencontainers.image.version": about.version,
-        "org.opencontainers.image.revision": about.revision,
-        "org.opencontainers.image.created": created(about),
+        "org.opencontainers.image.version": metadata.version,
+        "org.opencontainers.image.revision": metadata.revision,
+        "org.opencontainers.image.created": created(metadata),
         "org.opencontainers.image.licenses": "Apache-2.0",
     })
 }
 
-fn created(about: &About<'_>) -> String {
-    jiff::Timestamp::from_second(about.created.into())
+fn created(metadata: &ImageMetadata<'_>) -> String {
+    jiff::Timestamp::from_second(metadata.created.into())
         .expect("four bytes of seconds end in 2106")
         .to_string()
 }

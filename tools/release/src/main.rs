@@ -6,11 +6,11 @@
 //! ```
 #![forbid(unsafe_code)]
 
-mod crates;
+mod binary;
 mod error;
 mod image;
 mod layer;
-mod program;
+mod sbom;
 
 use std::fs::File;
 use std::io::{self, BufWriter, Write as _};
@@ -19,9 +19,9 @@ use std::process::ExitCode;
 
 use clap::{Args, Parser, Subcommand};
 
+use crate::binary::Binary;
 use crate::error::Error;
 use crate::layer::Layer;
-use crate::program::Program;
 
 /// Builds and checks Quorate's release artifacts.
 #[derive(Debug, Parser)]
@@ -63,18 +63,18 @@ struct Image {
 }
 
 /// The names of etcd's programs, and ours.
-const PROGRAMS: [(&str, &str); 3] = [
+const BINARIES: [(&str, &str); 3] = [
     ("etcd", "quorate"),
     ("etcdctl", "quoratectl"),
     ("etcdutl", "quorateutl"),
 ];
 
 fn main() -> ExitCode {
-    let done = match Options::parse().command {
-        Command::Image(options) => make(&options),
-        Command::Crates { program, list } => crates::check(&program, &list),
+    let result = match Options::parse().command {
+        Command::Image(options) => build_image(&options),
+        Command::Crates { program, list } => sbom::check(&program, &list),
     };
-    match done {
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("Error: {error}");
@@ -83,51 +83,55 @@ fn main() -> ExitCode {
     }
 }
 
-fn make(options: &Image) -> Result<(), Error> {
-    let programs = PROGRAMS
+fn build_image(options: &Image) -> Result<(), Error> {
+    let binaries = BINARIES
         .iter()
-        .map(|(_, name)| Program::read(&options.binaries.join(name)))
+        .map(|(_, name)| Binary::read(&options.binaries.join(name)))
         .collect::<Result<Vec<_>, _>>()?;
-    let architecture = programs[0].architecture;
-    if programs.iter().any(|it| it.architecture != architecture) {
-        return Err(Error::Mixed);
+    let architecture = binaries[0].architecture;
+    if binaries.iter().any(|it| it.architecture != architecture) {
+        return Err(Error::MixedArchitectures);
     }
 
     let mut layer = Layer::default();
-    layer.system();
-    for ((etcds, ours), program) in PROGRAMS.iter().zip(programs) {
-        for (path, library) in program.libraries {
-            layer.program(&path, library);
+    layer.add_base_files();
+    for ((etcd_name, quorate_name), binary) in BINARIES.iter().zip(binaries) {
+        for (path, library) in binary.libraries {
+            layer.add_executable(&path, library);
         }
-        layer.program(&format!("usr/local/bin/{etcds}"), program.content);
-        layer.same(
-            &format!("usr/local/bin/{ours}"),
-            &format!("usr/local/bin/{etcds}"),
+        layer.add_executable(&format!("usr/local/bin/{etcd_name}"), binary.content);
+        layer.add_hard_link(
+            &format!("usr/local/bin/{quorate_name}"),
+            &format!("usr/local/bin/{etcd_name}"),
         );
     }
 
-    let about = image::About {
+    let metadata = image::ImageMetadata {
         architecture,
         version: &options.version,
         revision: &options.revision,
         created: options.created,
     };
-    let written = |error| Error::Write {
+    let write_error = |error| Error::Write {
         path: options.output.clone(),
         error,
     };
-    write(&options.output, &layer, &about).map_err(written)
+    write_atomically(&options.output, &layer, &metadata).map_err(write_error)
 }
 
 /// An image that could not be written whole leaves no file that looks like one.
-fn write(output: &Path, layer: &Layer, about: &image::About<'_>) -> io::Result<()> {
-    let unfinished = output.with_extension("unfinished");
-    let mut file = BufWriter::new(File::create(&unfinished)?);
-    let written = image::write(layer, about, &mut file).and_then(|()| file.flush());
+fn write_atomically(
+    output: &Path,
+    layer: &Layer,
+    metadata: &image::ImageMetadata<'_>,
+) -> io::Result<()> {
+    let temporary = output.with_extension("unfinished");
+    let mut file = BufWriter::new(File::create(&temporary)?);
+    let written = image::write(layer, metadata, &mut file).and_then(|()| file.flush());
     match written {
-        Ok(()) => std::fs::rename(&unfinished, output),
+        Ok(()) => std::fs::rename(&temporary, output),
         Err(error) => {
-            let _ = std::fs::remove_file(&unfinished);
+            let _ = std::fs::remove_file(&temporary);
             Err(error)
         }
     }

@@ -13,11 +13,11 @@ use sha2::{Digest as _, Sha256};
 const TOOL: &str = env!("CARGO_BIN_EXE_quorate-release");
 
 /// A small program that every Linux has.
-const PROGRAM: &str = "/bin/sh";
+const SAMPLE_BINARY: &str = "/bin/sh";
 
-fn make(folder: &Path, output: &str) -> Output {
+fn build_image(directory: &Path, output: &str) -> Output {
     Command::new(TOOL)
-        .current_dir(folder)
+        .current_dir(directory)
         .args(["image", "--binaries", ".", "--output", output])
         .args(["--version", "1.2.3", "--revision", "c0ffee"])
         .args(["--created", "1700000000"])
@@ -25,12 +25,12 @@ fn make(folder: &Path, output: &str) -> Output {
         .expect("it starts")
 }
 
-fn folder_of_programs() -> tempfile::TempDir {
-    let folder = tempfile::tempdir().expect("a folder");
+fn binaries_directory() -> tempfile::TempDir {
+    let directory = tempfile::tempdir().expect("a folder");
     for name in ["quorate", "quoratectl", "quorateutl"] {
-        fs::copy(PROGRAM, folder.path().join(name)).expect("a copy");
+        fs::copy(SAMPLE_BINARY, directory.path().join(name)).expect("a copy");
     }
-    folder
+    directory
 }
 
 /// Files of a tar with their contents, or with `-> target`.
@@ -57,33 +57,36 @@ fn digest(content: &[u8]) -> String {
 }
 
 /// The blob that a descriptor names, whole.
-fn follow<'a>(files: &'a BTreeMap<String, Vec<u8>>, descriptor: &Value) -> &'a [u8] {
-    let named = descriptor["digest"].as_str().expect("a digest");
-    let blob = &files[&format!("blobs/{}", named.replace(':', "/"))];
-    assert_eq!(digest(blob), named);
+fn resolve_blob<'a>(files: &'a BTreeMap<String, Vec<u8>>, descriptor: &Value) -> &'a [u8] {
+    let reference = descriptor["digest"].as_str().expect("a digest");
+    let blob = &files[&format!("blobs/{}", reference.replace(':', "/"))];
+    assert_eq!(digest(blob), reference);
     assert_eq!(descriptor["size"], blob.len());
     blob
 }
 
-fn read(content: &[u8]) -> Value {
+fn parse_json(content: &[u8]) -> Value {
     serde_json::from_slice(content).expect("JSON")
 }
 
 #[test]
-fn an_engine_finds_etcds_paths_ports_and_command() {
-    let folder = folder_of_programs();
-    let made = make(folder.path(), "image.tar");
-    assert!(made.status.success(), "{made:?}");
-    let image = files(&fs::read(folder.path().join("image.tar")).expect("an image"));
+fn container_has_the_paths_ports_and_command_of_etcd() {
+    let directory = binaries_directory();
+    let built = build_image(directory.path(), "image.tar");
+    assert!(built.status.success(), "{built:?}");
+    let image = files(&fs::read(directory.path().join("image.tar")).expect("an image"));
 
-    assert_eq!(read(&image["oci-layout"])["imageLayoutVersion"], "1.0.0");
-    let index = read(&image["index.json"]);
-    let manifest = read(follow(&image, &index["manifests"][0]));
-    let config = read(follow(&image, &manifest["config"]));
-    let packed = follow(&image, &manifest["layers"][0]);
+    assert_eq!(
+        parse_json(&image["oci-layout"])["imageLayoutVersion"],
+        "1.0.0"
+    );
+    let index = parse_json(&image["index.json"]);
+    let manifest = parse_json(resolve_blob(&image, &index["manifests"][0]));
+    let config = parse_json(resolve_blob(&image, &manifest["config"]));
+    let compressed = resolve_blob(&image, &manifest["layers"][0]);
     let mut layer = Vec::new();
-    let unpacked = GzDecoder::new(packed).read_to_end(&mut layer);
-    unpacked.expect("a whole layer");
+    let decompressed = GzDecoder::new(compressed).read_to_end(&mut layer);
+    decompressed.expect("a whole layer");
     assert_eq!(config["rootfs"]["diff_ids"], json!([digest(&layer)]));
 
     assert_eq!(config["config"]["Cmd"], json!(["/usr/local/bin/etcd"]));
@@ -94,58 +97,58 @@ fn an_engine_finds_etcds_paths_ports_and_command() {
     assert_eq!(config["config"]["ExposedPorts"], ports);
     assert_eq!(config["created"], "2023-11-14T22:13:20Z");
 
-    let seen = files(&layer);
-    let program = fs::read(PROGRAM).expect("a program");
-    for (etcds, ours) in [
+    let rootfs = files(&layer);
+    let binary = fs::read(SAMPLE_BINARY).expect("a program");
+    for (etcd_name, quorate_name) in [
         ("etcd", "quorate"),
         ("etcdctl", "quoratectl"),
         ("etcdutl", "quorateutl"),
     ] {
-        assert!(seen[&format!("usr/local/bin/{etcds}")] == program);
-        let link = format!("-> usr/local/bin/{etcds}").into_bytes();
-        assert_eq!(seen[&format!("usr/local/bin/{ours}")], link);
+        assert!(rootfs[&format!("usr/local/bin/{etcd_name}")] == binary);
+        let link = format!("-> usr/local/bin/{etcd_name}").into_bytes();
+        assert_eq!(rootfs[&format!("usr/local/bin/{quorate_name}")], link);
     }
     for path in ["tmp/", "var/etcd/", "var/lib/etcd/", "etc/passwd"] {
-        assert!(seen.contains_key(path), "{path}");
+        assert!(rootfs.contains_key(path), "{path}");
     }
-    let trusted = seen["etc/ssl/certs/ca-certificates.crt"].split(|byte| *byte == b'\n');
-    let begun = trusted.filter(|line| *line == b"-----BEGIN CERTIFICATE-----");
-    assert!(begun.count() > 100);
+    let trusted = rootfs["etc/ssl/certs/ca-certificates.crt"].split(|byte| *byte == b'\n');
+    let certificates = trusted.filter(|line| *line == b"-----BEGIN CERTIFICATE-----");
+    assert!(certificates.count() > 100);
     // This program is no static one: what loads it comes along.
-    assert!(seen.keys().any(|path| path.contains("/ld-")));
+    assert!(rootfs.keys().any(|path| path.contains("/ld-")));
 
-    let docker = read(&image["manifest.json"]);
+    let docker = parse_json(&image["manifest.json"]);
     assert_eq!(docker[0]["RepoTags"], json!(["quorate:1.2.3"]));
-    let named = docker[0]["Layers"][0].as_str().expect("a path");
-    assert!(image[named] == packed);
+    let reference = docker[0]["Layers"][0].as_str().expect("a path");
+    assert!(image[reference] == compressed);
 }
 
 #[test]
-fn an_image_made_twice_is_equal_to_the_byte() {
-    let folder = folder_of_programs();
+fn build_is_reproducible() {
+    let directory = binaries_directory();
     for output in ["first.tar", "second.tar"] {
-        let made = make(folder.path(), output);
-        assert!(made.status.success(), "{made:?}");
+        let built = build_image(directory.path(), output);
+        assert!(built.status.success(), "{built:?}");
     }
-    let [first, second] =
-        ["first.tar", "second.tar"].map(|name| fs::read(folder.path().join(name)).expect("made"));
+    let [first, second] = ["first.tar", "second.tar"]
+        .map(|name| fs::read(directory.path().join(name)).expect("made"));
     assert!(first == second);
 }
 
 #[test]
-fn what_is_no_program_is_refused_by_name() {
-    let folder = folder_of_programs();
-    fs::write(folder.path().join("quoratectl"), "#!/bin/sh").expect("a file");
-    let refused = make(folder.path(), "image.tar");
-    let error = String::from_utf8_lossy(&refused.stderr);
-    assert!(!refused.status.success());
+fn invalid_or_missing_binary_is_reported_by_name() {
+    let directory = binaries_directory();
+    fs::write(directory.path().join("quoratectl"), "#!/bin/sh").expect("a file");
+    let rejected = build_image(directory.path(), "image.tar");
+    let error = String::from_utf8_lossy(&rejected.stderr);
+    assert!(!rejected.status.success());
     assert!(
         error.contains("quoratectl is not a Linux executable"),
         "{error}"
     );
-    fs::remove_file(folder.path().join("quoratectl")).expect("it was there");
-    let refused = make(folder.path(), "image.tar");
-    let error = String::from_utf8_lossy(&refused.stderr);
+    fs::remove_file(directory.path().join("quoratectl")).expect("it was there");
+    let rejected = build_image(directory.path(), "image.tar");
+    let error = String::from_utf8_lossy(&rejected.stderr);
     assert!(error.contains("cannot read ./quoratectl"), "{error}");
-    assert!(!folder.path().join("image.tar").exists());
+    assert!(!directory.path().join("image.tar").exists());
 }

@@ -5,7 +5,7 @@ use quorate_etcd_cli::cobra::{Arguments, Flag};
 use quorate_etcd_cli::table::{draw, size};
 use serde_json::json;
 
-use super::{CLUSTER, Source, wait};
+use super::{BackupSource, CLUSTER, block_on};
 use crate::failure::{Exit, Failure};
 use crate::output::{self, Format};
 
@@ -24,8 +24,8 @@ const COLUMNS: [&str; 9] = [
 ];
 
 pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
-    let format = Format::named(arguments.text("write-out"))?;
-    let source = wait(Source::open(arguments))?;
+    let format = Format::parse(arguments.text("write-out"))?;
+    let source = block_on(BackupSource::open(arguments))?;
     let clusters: Vec<_> = match arguments.text("cluster") {
         "" => source.clusters.iter().collect(),
         _ => vec![source.cluster(arguments)?],
@@ -45,7 +45,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         }
         Format::Fields => {
             return Err(Failure::new(
-                Exit::Feature,
+                Exit::BadFeature,
                 "fields not supported as output format",
             ));
         }
@@ -57,7 +57,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
 struct Row<'a> {
     cluster: u64,
     name: &'a str,
-    line: &'a Timeline,
+    timeline: &'a Timeline,
     /// The first state that can be had: revision and time. None before the first image is whole.
     from: Option<(i64, Moment)>,
     to: (i64, Moment),
@@ -67,8 +67,8 @@ struct Row<'a> {
 impl<'a> Row<'a> {
     /// None for a timeline of which only a head is left.
     fn new(cluster: u64, summary: &'a Summary) -> Option<Self> {
-        let line = &summary.timeline;
-        let (from, to) = (line.images.first(), line.newest()?);
+        let timeline = &summary.timeline;
+        let (from, to) = (timeline.images.first(), timeline.newest()?);
         let remark = match (from, summary.missing()) {
             (None, _) => "no full snapshot yet".to_owned(),
             (Some(_), Some(missing)) => format!("gap in the Raft log at entry {missing}"),
@@ -79,8 +79,8 @@ impl<'a> Row<'a> {
         Some(Self {
             cluster,
             name: summary.name(),
-            line,
-            from: from.map(|image| (image.revision, image.time)),
+            timeline,
+            from: from.map(|snapshot| (snapshot.revision, snapshot.time)),
             to: (to.revision, to.time.max(complete)),
             remark,
         })
@@ -98,9 +98,9 @@ impl<'a> Row<'a> {
             from,
             self.to.1.to_string(),
             format!("{first} - {}", self.to.0),
-            self.line.images.len().to_string(),
-            self.line.segments.len().to_string(),
-            size(self.line.bytes()),
+            self.timeline.images.len().to_string(),
+            self.timeline.segments.len().to_string(),
+            size(self.timeline.bytes()),
             self.remark.clone(),
             self.name.to_owned(),
         ]
@@ -110,14 +110,14 @@ impl<'a> Row<'a> {
         json!({
             "cluster": format!("{:x}", self.cluster),
             "timeline": self.name,
-            "path": self.line.path,
+            "path": self.timeline.path,
             "fromTime": self.from.map(|(_, time)| time.to_string()),
             "fromRevision": self.from.map(|(revision, _)| revision),
             "toTime": self.to.1.to_string(),
             "toRevision": self.to.0,
-            "images": self.line.images.len(),
-            "logParts": self.line.segments.len(),
-            "bytes": self.line.bytes(),
+            "images": self.timeline.images.len(),
+            "logParts": self.timeline.segments.len(),
+            "bytes": self.timeline.bytes(),
             "remark": self.remark,
         })
     }

@@ -13,7 +13,7 @@ pub(crate) mod verify;
 
 use std::io::Write as _;
 
-use quorate_backup::{Cluster, Inventory, Moment, Place, Plan, Summary, Target};
+use quorate_backup::{BackupTarget, Cluster, Inventory, Moment, Plan, RestorePoint, Summary};
 use quorate_etcd_cli::cobra::{Arguments, Flag, Kind};
 
 use crate::failure::Failure;
@@ -49,24 +49,24 @@ pub(crate) const TIMELINE: Flag = Flag::new(
 );
 
 /// What the arguments name.
-struct Source {
-    place: Place,
+struct BackupSource {
+    storage: BackupTarget,
     clusters: Vec<Inventory>,
 }
 
-impl Source {
+impl BackupSource {
     async fn open(arguments: &Arguments) -> Result<Self, Failure> {
-        let place = Place::open(&arguments.positional[0]).map_err(Failure::general)?;
-        let catalog = place.catalog(None).await.map_err(Failure::general)?;
+        let storage = BackupTarget::open(&arguments.positional[0]).map_err(Failure::general)?;
+        let catalog = storage.catalog(None).await.map_err(Failure::general)?;
         if catalog.clusters.is_empty() {
             let address = &arguments.positional[0];
             return Err(Failure::general(format!("no backups found in {address}")));
         }
         let mut clusters = Vec::new();
         for cluster in catalog.clusters {
-            clusters.push(inventory(&place, cluster).await?);
+            clusters.push(load_inventory(&storage, cluster).await?);
         }
-        Ok(Self { place, clusters })
+        Ok(Self { storage, clusters })
     }
 
     /// The cluster that is asked for, or the only one.
@@ -86,8 +86,8 @@ impl Source {
                 ids()
             ))),
             (id, _) => {
-                let known = u64::from_str_radix(id, 16).ok();
-                let found = known.and_then(|id| clusters.iter().find(|it| it.cluster() == id));
+                let parsed = u64::from_str_radix(id, 16).ok();
+                let found = parsed.and_then(|id| clusters.iter().find(|it| it.cluster() == id));
                 found.ok_or_else(|| {
                     let message = format!(
                         "--cluster {id}: no backups of this cluster; found backups of {}",
@@ -101,22 +101,22 @@ impl Source {
 }
 
 /// Adds the heads to a cluster's listing.
-async fn inventory(place: &Place, cluster: Cluster) -> Result<Inventory, Failure> {
+async fn load_inventory(storage: &BackupTarget, cluster: Cluster) -> Result<Inventory, Failure> {
     let id = cluster.id;
-    let heads = place.heads(id).await.map_err(Failure::general)?;
+    let heads = storage.heads(id).await.map_err(Failure::general)?;
     let inventory = Inventory::new(cluster, &heads);
-    let is_whole = |it: &Summary| it.missing().is_none() && !it.timeline.images.is_empty();
-    if inventory.timelines().iter().all(is_whole) {
+    let is_complete = |it: &Summary| it.missing().is_none() && !it.timeline.images.is_empty();
+    if inventory.timelines().iter().all(is_complete) {
         return Ok(inventory);
     }
     // The heads are newer than the listing, so what seems missing may just have been uploaded.
-    let catalog = place.catalog(Some(id)).await.map_err(Failure::general)?;
+    let catalog = storage.catalog(Some(id)).await.map_err(Failure::general)?;
     let cluster = catalog.clusters.into_iter().find(|it| it.id == id);
     Ok(cluster.map_or(inventory, |cluster| Inventory::new(cluster, &heads)))
 }
 
 /// Chooses the objects for the state that the flags ask for.
-fn plan(cluster: &Inventory, target: Target, arguments: &Arguments) -> Result<Plan, Failure> {
+fn plan(cluster: &Inventory, target: RestorePoint, arguments: &Arguments) -> Result<Plan, Failure> {
     let timeline = Some(arguments.text("timeline")).filter(|name| !name.is_empty());
     let mut plan = cluster.plan(target, timeline).map_err(Failure::general)?;
     let damaged = cluster.damaged().iter();
@@ -124,7 +124,7 @@ fn plan(cluster: &Inventory, target: Target, arguments: &Arguments) -> Result<Pl
     Ok(plan)
 }
 
-fn warn(warnings: &[String]) {
+fn print_warnings(warnings: &[String]) {
     for warning in warnings {
         // A closed standard error is no reason to fail a restore.
         let _ = writeln!(std::io::stderr(), "Warning: {warning}");
@@ -132,10 +132,10 @@ fn warn(warnings: &[String]) {
 }
 
 /// The state that the flags ask for.
-fn target(arguments: &Arguments) -> Result<Target, Failure> {
+fn restore_point(arguments: &Arguments) -> Result<RestorePoint, Failure> {
     let (revision, time) = (arguments.uint("revision"), arguments.text("time"));
     match (revision, time) {
-        (0, "") => Ok(Target::Newest),
+        (0, "") => Ok(RestorePoint::Newest),
         (0, time) => {
             let moment: Moment = time
                 .parse()
@@ -145,14 +145,14 @@ fn target(arguments: &Arguments) -> Result<Target, Failure> {
                     "--time {time} is in the future"
                 )));
             }
-            Ok(Target::Moment(moment))
+            Ok(RestorePoint::Moment(moment))
         }
         (revision, "") => {
             let revision = i64::try_from(revision);
             let revision = revision.map_err(|_| {
                 Failure::arguments("--revision exceeds the largest possible revision")
             })?;
-            Ok(Target::Revision(revision))
+            Ok(RestorePoint::Revision(revision))
         }
         _ => Err(Failure::arguments(
             "--revision and --time cannot be used together",
@@ -161,7 +161,7 @@ fn target(arguments: &Arguments) -> Result<Target, Failure> {
 }
 
 /// Runs a command that waits for a place.
-fn wait<T>(command: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+fn block_on<T>(command: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build();

@@ -3,18 +3,20 @@
 use std::path::Path;
 use std::time::Instant;
 
-use quorate_core::offline::{Overseer, Plan};
+use quorate_core::offline::{RestoreObserver, RestorePlan};
 use quorate_etcd_cli::cobra::{Arguments, Flag};
 use quorate_etcd_cli::go::duration;
 use quorate_server::disk::MmapDisk;
 
-use super::rebuild::{Rebuilt, rebuild};
-use super::{CLUSTER, REVISION, Source, TIME, TIMELINE, plan, target, wait, warn};
+use super::rebuild::{RebuiltState, rebuild};
+use super::{
+    BackupSource, CLUSTER, REVISION, TIME, TIMELINE, block_on, plan, print_warnings, restore_point,
+};
 use crate::destination::Destination;
 use crate::failure::Failure;
 use crate::output;
 use crate::progress::{Progress, Unit};
-use crate::restore::{self, bind_to_state, bumped, check_bump, cluster};
+use crate::restore::{self, bump_revision, check_bump, derive_ids_from_state, initial_members};
 
 pub(crate) const FLAGS: &[Flag] = &[
     restore::BUMP_REVISION,
@@ -34,75 +36,79 @@ pub(crate) const FLAGS: &[Flag] = &[
 
 pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     check_bump(arguments)?;
-    let target = target(arguments)?;
-    let (members, own) = cluster(arguments).map_err(Failure::general)?;
-    let destination = Destination::free(arguments)?;
-    let begun = Instant::now();
+    let target = restore_point(arguments)?;
+    let (members, identity) = initial_members(arguments).map_err(Failure::general)?;
+    let destination = Destination::from_arguments(arguments)?;
+    let started = Instant::now();
     let data = destination.data.as_path();
-    let restored = wait(async {
-        let source = Source::open(arguments).await?;
+    let restored = block_on(async {
+        let source = BackupSource::open(arguments).await?;
         let plan = plan(source.cluster(arguments)?, target, arguments)?;
         // Made only now: who has named no backup leaves nothing behind.
         std::fs::create_dir_all(data).map_err(Failure::general)?;
-        let rebuilt = rebuild(&source.place, plan, target, data).await?;
-        warn(&rebuilt.warnings);
+        let rebuilt = rebuild(&source.storage, plan, target, data).await?;
+        print_warnings(&rebuilt.warnings);
         let revision = rebuilt.replay.revision();
         let bumped = match arguments.uint("bump-revision") {
             0 => None,
-            bump => Some(bumped(revision, bump)?),
+            bump => Some(bump_revision(revision, bump)?),
         };
-        let words = reached(&rebuilt);
-        let mut plan = Plan {
+        let summary = describe_state(&rebuilt);
+        let mut plan = RestorePlan {
             members,
-            own,
+            own: identity,
             log: destination.wal_options(),
             bumped,
         };
-        bind_to_state(&mut plan, rebuilt.replay.fingerprint());
-        write(rebuilt, data, &plan)?;
-        Ok(words)
+        derive_ids_from_state(&mut plan, rebuilt.replay.fingerprint());
+        write_data_dir(rebuilt, data, &plan)?;
+        Ok(summary)
     });
-    let words = restored.inspect_err(|_| destination.clear())?;
+    let summary = restored.inspect_err(|_| destination.clean_up())?;
     output::write(&format!(
-        "Restored {words}\nin {} to {}.\n",
-        duration::format(begun.elapsed()),
+        "Restored {summary}\nin {} to {}.\n",
+        duration::format(started.elapsed()),
         data.display()
     ));
     Ok(())
 }
 
 /// What the state is, and what it was made of.
-pub(super) fn reached(rebuilt: &Rebuilt) -> String {
-    let Rebuilt {
+pub(super) fn describe_state(rebuilt: &RebuiltState) -> String {
+    let RebuiltState {
         replay,
         time,
-        image,
+        snapshot,
         entries,
         ..
     } = rebuilt;
     format!(
         "revision {} as of {time}, from the full snapshot of {} and {entries} log entries",
         replay.revision().0,
-        image.time,
+        snapshot.time,
     )
 }
 
 /// Writes the data directory.
-pub(super) fn write(rebuilt: Rebuilt, data: &Path, plan: &Plan) -> Result<(), Failure> {
+pub(super) fn write_data_dir(
+    rebuilt: RebuiltState,
+    data: &Path,
+    plan: &RestorePlan,
+) -> Result<(), Failure> {
     let bytes = rebuilt.replay.size_bytes();
-    let mut writing = Writing(Progress::begin(
+    let mut progress = WriteProgress(Progress::begin(
         "writing the data directory",
         Unit::Bytes,
         bytes,
     ));
     let disk = MmapDisk::open(data).map_err(Failure::general)?;
-    let written = rebuilt.replay.restore(disk, plan, &mut writing);
+    let written = rebuilt.replay.restore(disk, plan, &mut progress);
     written.map_err(Failure::general)
 }
 
-struct Writing(Progress);
+struct WriteProgress(Progress);
 
-impl Overseer for Writing {
+impl RestoreObserver for WriteProgress {
     fn on_read(&mut self, bytes: usize) {
         self.0.add(bytes as u64);
     }

@@ -3,21 +3,23 @@
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use quorate_backup::{Inventory, Kind as ObjectKind, Segment, Summary, Target};
+use quorate_backup::{Inventory, Kind as ObjectKind, RestorePoint, Segment, Summary};
 use quorate_core::checkpoint::{DATABASE, MemberRecord};
 use quorate_core::member::{cluster_id, member_id};
-use quorate_core::offline::{self, Plan};
+use quorate_core::offline::{self, RestorePlan};
 use quorate_core::types::Revision;
 use quorate_core::wal::{self, Metadata};
 use quorate_etcd_cli::cobra::{Arguments, Flag, Kind};
 use quorate_etcd_cli::go::duration;
 use quorate_etcd_cli::table::size;
 
-use super::rebuild::{check_image, rebuild};
-use super::restore::{reached, write};
-use super::{CLUSTER, REVISION, Source, TIME, TIMELINE, target, wait, warn};
+use super::rebuild::{rebuild, verify_snapshot};
+use super::restore::{describe_state, write_data_dir};
+use super::{
+    BackupSource, CLUSTER, REVISION, TIME, TIMELINE, block_on, print_warnings, restore_point,
+};
 use crate::failure::Failure;
-use crate::status::damaged;
+use crate::status::integrity_error;
 use crate::{files, hashkv, output};
 
 pub(crate) const FLAGS: &[Flag] = &[
@@ -41,31 +43,31 @@ pub(crate) const FLAGS: &[Flag] = &[
 ];
 
 pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
-    let target = target(arguments)?;
-    let begun = Instant::now();
-    let scratch = Scratch::make(arguments.text("scratch-dir"))?;
-    wait(async {
-        let source = Source::open(arguments).await?;
+    let target = restore_point(arguments)?;
+    let started = Instant::now();
+    let scratch = ScratchDir::create(arguments.text("scratch-dir"))?;
+    block_on(async {
+        let source = BackupSource::open(arguments).await?;
         let cluster = source.cluster(arguments)?;
         if arguments.is_set("all") {
-            read_all(&source, cluster).await?;
+            verify_all_objects(&source, cluster).await?;
         }
         let chosen = super::plan(cluster, target, arguments)?;
         let timeline = chosen.timeline.clone();
-        let rebuilt = rebuild(&source.place, chosen, target, scratch.path()).await?;
+        let rebuilt = rebuild(&source.storage, chosen, target, scratch.path()).await?;
         check_inventory(cluster, &timeline, target, arguments)?;
-        warn(&rebuilt.warnings);
-        let words = reached(&rebuilt);
+        print_warnings(&rebuilt.warnings);
+        let summary = describe_state(&rebuilt);
         let revision = rebuilt.replay.revision();
         let expected = rebuilt.replay.view().hash_kv(revision);
         let expected = expected.map_err(Failure::general)?;
-        let members = names(&rebuilt.replay.members());
-        write(rebuilt, scratch.path(), &plan())?;
+        let members = member_names(&rebuilt.replay.members());
+        write_data_dir(rebuilt, scratch.path(), &placeholder_cluster())?;
 
         let path = scratch.path().join(DATABASE).display().to_string();
-        let image = files::read_image(&path, files::timeout(arguments))?;
-        let status = offline::status(image.clone()).map_err(|error| damaged(&error))?;
-        let found = hashkv::of_image(image, revision)?;
+        let database = files::read_database(&path, files::timeout(arguments))?;
+        let status = offline::status(database.clone()).map_err(|error| integrity_error(&error))?;
+        let found = hashkv::hash_database(database, revision)?;
         if found.hash != expected.hash {
             return Err(Failure::general(format!(
                 "verification failed: the restored database has the KV hash {}, expected {}",
@@ -74,7 +76,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         }
         output::write(&format!(
             "The backup of cluster {:x} is valid.\n\
-             Restored: {words}\n\
+             Restored: {summary}\n\
              Timeline: {timeline}\n\
              Contents: {} keys, {}, members {members}\n\
              HashKV:   {} (compare with: quoratectl endpoint hashkv --rev={})\n\
@@ -84,7 +86,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
             size(status.bytes),
             found.hash,
             revision.0,
-            duration::format(begun.elapsed()),
+            duration::format(started.elapsed()),
         ));
         Ok(())
     })
@@ -94,7 +96,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
 fn check_inventory(
     cluster: &Inventory,
     chosen: &str,
-    target: Target,
+    target: RestorePoint,
     arguments: &Arguments,
 ) -> Result<(), Failure> {
     if let Some(damaged) = cluster.damaged().first() {
@@ -121,9 +123,9 @@ fn check_inventory(
     if arguments.is_set("all") && !gaps.is_empty() {
         return Err(Failure::general(gaps.join("; ")));
     }
-    warn(&gaps);
+    print_warnings(&gaps);
     match timelines.next_back() {
-        Some(newest) if target == Target::Newest && newest.timeline.images.is_empty() => {
+        Some(newest) if target == RestorePoint::Newest && newest.timeline.images.is_empty() => {
             let name = newest.name();
             Err(Failure::general(format!(
                 "the newest timeline, {name}, has no full snapshot, so its writes cannot be \
@@ -135,37 +137,37 @@ fn check_inventory(
 }
 
 /// Reads everything there is of a cluster.
-async fn read_all(source: &Source, cluster: &Inventory) -> Result<(), Failure> {
-    let (mut images, mut segments) = (0, 0);
+async fn verify_all_objects(source: &BackupSource, cluster: &Inventory) -> Result<(), Failure> {
+    let (mut snapshots, mut segments) = (0, 0);
     for Summary { timeline, .. } in cluster.timelines() {
-        for image in &timeline.images {
-            check_image(&source.place, image, None).await?;
-            images += 1;
+        for snapshot in &timeline.images {
+            verify_snapshot(&source.storage, snapshot, None).await?;
+            snapshots += 1;
         }
         for segment in &timeline.segments {
             let ObjectKind::Segment { first, last } = segment.kind else {
                 unreachable!("images are listed separately");
             };
-            let content = source.place.read(&segment.path).await;
+            let content = source.storage.read(&segment.path).await;
             let content = content.map_err(Failure::general)?;
             Segment::read(&segment.path, content, first, last).map_err(Failure::general)?;
             segments += 1;
         }
     }
     output::write(&format!(
-        "Checksums verified: {images} full snapshot(s), {segments} log segment(s).\n"
+        "Checksums verified: {snapshots} full snapshot(s), {segments} log segment(s).\n"
     ));
     Ok(())
 }
 
-fn names(members: &[MemberRecord]) -> String {
+fn member_names(members: &[MemberRecord]) -> String {
     let name = |member: &MemberRecord| member.name.escape_debug().to_string();
-    let names: Vec<_> = members.iter().map(name).collect();
-    names.join(", ")
+    let member_names: Vec<_> = members.iter().map(name).collect();
+    member_names.join(", ")
 }
 
 /// A cluster that nobody will start.
-fn plan() -> Plan {
+fn placeholder_cluster() -> RestorePlan {
     let peer_urls = vec!["http://localhost:2380".to_owned()];
     let id = member_id(&peer_urls, "verify", None);
     let member = MemberRecord {
@@ -173,7 +175,7 @@ fn plan() -> Plan {
         peer_urls,
         ..MemberRecord::default()
     };
-    Plan {
+    RestorePlan {
         members: vec![member],
         own: Metadata {
             member: id,
@@ -188,13 +190,13 @@ fn plan() -> Plan {
 }
 
 /// A directory that is gone when this is dropped.
-struct Scratch(PathBuf);
+struct ScratchDir(PathBuf);
 
-impl Scratch {
-    fn make(place: &str) -> Result<Self, Failure> {
-        let parent = match place {
+impl ScratchDir {
+    fn create(given: &str) -> Result<Self, Failure> {
+        let parent = match given {
             "" => std::env::temp_dir(),
-            place => PathBuf::from(place),
+            given => PathBuf::from(given),
         };
         let path = parent.join(format!("quorate-verify-{}", std::process::id()));
         std::fs::create_dir(&path)
@@ -207,7 +209,7 @@ impl Scratch {
     }
 }
 
-impl Drop for Scratch {
+impl Drop for ScratchDir {
     fn drop(&mut self) {
         // Whoever looks for room there finds it by its name.
         let _ = std::fs::remove_dir_all(&self.0);

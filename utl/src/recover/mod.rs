@@ -10,7 +10,7 @@
 //! The old log goes first and the new one comes last: a directory in between has an image and no log, and no member starts
 //! on it. A second run puts back what was aside.
 
-mod aside;
+mod old_data;
 mod probe;
 mod report;
 
@@ -20,13 +20,13 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use quorate_core::checkpoint::MemberRecord;
 use quorate_core::lease;
 use quorate_core::member::{cluster_id, member_id};
-use quorate_core::offline::{Evidence, Overseer, Plan, Survivor, check_recovery};
+use quorate_core::offline::{Evidence, RestoreObserver, RestorePlan, Survivor, check_recovery};
 use quorate_core::types::{MemberId, Revision};
 use quorate_core::wal::{self, Metadata};
 use quorate_etcd_cli::cobra::{Arguments, Flag, Kind};
 
-use self::aside::Aside;
-use self::probe::{Probed, Prober};
+use self::old_data::OldData;
+use self::probe::{ProbeResult, Prober};
 use crate::failure::Failure;
 use crate::progress::{Progress, Unit};
 use crate::{files, output};
@@ -90,40 +90,40 @@ pub(crate) const FLAGS: &[Flag] = &[
 pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let directory = arguments.text("data-dir");
     files::stat(directory)?;
-    let log = files::log_options(arguments.text("wal-dir"))?;
-    let disk = files::take_root(directory, files::timeout(arguments)).map_err(|failure| {
+    let wal_options = files::wal_options(arguments.text("wal-dir"))?;
+    let disk = files::lock_directory(directory, files::timeout(arguments)).map_err(|failure| {
         let message = format!("{}; stop the member first", failure.message);
         Failure::general(message)
     })?;
-    let aside = Aside::new(files::resolve(directory)?, &log.directory);
-    if aside.put_back()? {
+    let old_data = OldData::new(files::resolve(directory)?, &wal_options.directory);
+    if old_data.roll_back()? {
         output::write("Rolled back an interrupted recovery; the original data is back in place.\n");
     }
-    let begun = Instant::now();
+    let started = Instant::now();
     let survivor = Survivor::read(
         disk.clone(),
-        log.clone(),
+        wal_options.clone(),
         lease::Config::default(),
         LEARNERS_MAX,
         |_, _| true,
     )
     .map_err(Failure::general)?;
-    let holding = survivor.holding();
+    let disk_summary = survivor.summary();
     let prober = Prober::new(arguments)?;
     let mut others = probe(&prober, &survivor, arguments)?;
     output::write(&report::table(&survivor, &others));
-    check(&survivor, &others)?;
-    let loss = report::loss(holding, &others);
-    let written = aside.log_written_at();
+    check_safety(&survivor, &others)?;
+    let loss = report::loss(disk_summary, &others);
+    let written = old_data.wal_written_at();
     output::write(&format!(
         "\n\
          Kept:   the Raft log up to entry {}, and the data up to revision {}.\n\
          Lost:   {loss}\n        This member's WAL was last written {written}.\n\
          Result: a new cluster with only this member. The other members cannot rejoin with their \
          old data.\n        This member's old data will be kept in {}.\n",
-        holding.last.0,
-        holding.revision.0,
-        aside.place().display(),
+        disk_summary.last.0,
+        disk_summary.revision.0,
+        old_data.archive().display(),
     ));
     if !arguments.is_set("yes") {
         if !is_confirmed()? {
@@ -131,41 +131,41 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         }
         // Members may have come back while the prompt was open.
         others = probe(&prober, &survivor, arguments)?;
-        check(&survivor, &others)?;
+        check_safety(&survivor, &others)?;
     }
 
-    let (member, own) = identity(survivor.own());
+    let (member, metadata) = new_identity(survivor.own());
     let bump = i64::try_from(arguments.uint("bump-revision")).ok();
-    let bumped = bump.and_then(|bump| holding.revision.0.checked_add(bump));
+    let bumped = bump.and_then(|bump| disk_summary.revision.0.checked_add(bump));
     let bumped = bumped.ok_or_else(|| {
         Failure::general("--bump-revision would exceed the largest possible revision")
     })?;
-    let plan = Plan {
+    let plan = RestorePlan {
         members: vec![member],
-        own,
+        own: metadata,
         // It begins with a few records; a member that starts on it makes the file as long as it wants it.
         log: wal::Options {
             segment_bytes: 64 << 10,
-            ..log
+            ..wal_options
         },
-        bumped: (bumped > holding.revision.0).then_some(Revision(bumped)),
+        bumped: (bumped > disk_summary.revision.0).then_some(Revision(bumped)),
     };
-    aside.take()?;
-    let bytes = aside.image_bytes();
-    let mut writing = Writing(Progress::begin(
+    old_data.preserve()?;
+    let bytes = old_data.checkpoint_bytes();
+    let mut progress = WriteProgress(Progress::begin(
         "writing the new database",
         Unit::Bytes,
         bytes,
     ));
-    let restored = survivor.restore(disk, &plan, &mut writing);
-    drop(writing);
+    let restored = survivor.restore(disk, &plan, &mut progress);
+    drop(progress);
     restored.map_err(|error| {
         Failure::general(format!(
             "{error}; run the command again to roll back to the old data and retry"
         ))
     })?;
-    aside.finish()?;
-    output::write(&report::next_steps(own, begun.elapsed()));
+    old_data.finish()?;
+    output::write(&report::next_steps(metadata, started.elapsed()));
     Ok(())
 }
 
@@ -174,7 +174,7 @@ fn probe(
     prober: &Prober,
     survivor: &Survivor,
     arguments: &Arguments,
-) -> Result<Vec<Probed>, Failure> {
+) -> Result<Vec<ProbeResult>, Failure> {
     // The lock on the directory proves nothing if the directory is a copy.
     if let Some(url) = prober.first_open(&survivor.own().peer_urls) {
         return Err(Failure::general(format!(
@@ -201,17 +201,17 @@ fn probe(
     Ok(others)
 }
 
-fn check(survivor: &Survivor, others: &[Probed]) -> Result<(), Failure> {
+fn check_safety(survivor: &Survivor, others: &[ProbeResult]) -> Result<(), Failure> {
     let evidence: Vec<(MemberId, Evidence)> = others
         .iter()
         .map(|other| (other.record.id, other.evidence.clone()))
         .collect();
-    check_recovery(survivor.holding(), &evidence)
+    check_recovery(survivor.summary(), &evidence)
         .map_err(|refusal| Failure::general(report::refusal(&refusal, others)))
 }
 
 /// A name of its own for the cluster, so that all ids are new.
-fn identity(old: &MemberRecord) -> (MemberRecord, Metadata) {
+fn new_identity(old: &MemberRecord) -> (MemberRecord, Metadata) {
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     let token = format!("recovered-{}", now.unwrap_or_default().as_nanos());
     let member = MemberRecord {
@@ -219,25 +219,25 @@ fn identity(old: &MemberRecord) -> (MemberRecord, Metadata) {
         is_learner: false,
         ..old.clone()
     };
-    let own = Metadata {
+    let metadata = Metadata {
         member: member.id,
         cluster: cluster_id(&[member.id]),
     };
-    (member, own)
+    (member, metadata)
 }
 
 fn is_confirmed() -> Result<bool, Failure> {
     output::write("\nType yes to continue: ");
     let _ = std::io::stdout().flush();
-    let mut answer = String::new();
-    let read = std::io::stdin().lock().read_line(&mut answer);
+    let mut input = String::new();
+    let read = std::io::stdin().lock().read_line(&mut input);
     read.map_err(Failure::general)?;
-    Ok(answer.trim() == "yes")
+    Ok(input.trim() == "yes")
 }
 
-struct Writing(Progress);
+struct WriteProgress(Progress);
 
-impl Overseer for Writing {
+impl RestoreObserver for WriteProgress {
     fn on_read(&mut self, bytes: usize) {
         self.0.add(bytes as u64);
     }

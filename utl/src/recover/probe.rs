@@ -26,7 +26,7 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The result of probing one member.
 #[derive(Debug)]
-pub(super) struct Probed {
+pub(super) struct ProbeResult {
     pub(super) record: MemberRecord,
     pub(super) evidence: Evidence,
     /// The address and error behind the evidence, for the operator.
@@ -35,7 +35,7 @@ pub(super) struct Probed {
 
 /// The result of connecting to one URL.
 #[derive(Debug)]
-enum Port {
+enum PortState {
     Open,
     /// The host responded that nothing listens there.
     Closed,
@@ -71,10 +71,10 @@ impl Prober {
     }
 
     /// Probes the peer and client URLs of all `members` concurrently.
-    pub(super) fn probe(&self, members: &[MemberRecord]) -> Vec<Probed> {
+    pub(super) fn probe(&self, members: &[MemberRecord]) -> Vec<ProbeResult> {
         let probes = members.iter().map(async |record| {
             let (evidence, detail) = self.evidence(record).await;
-            Probed {
+            ProbeResult {
                 record: record.clone(),
                 evidence,
                 detail,
@@ -86,7 +86,9 @@ impl Prober {
     /// The first of `urls` that accepts connections.
     pub(super) fn first_open<'a>(&self, urls: &'a [String]) -> Option<&'a str> {
         let ports = self.runtime.block_on(connect_all(urls));
-        let open = ports.iter().find(|(_, port)| matches!(port, Port::Open));
+        let open = ports
+            .iter()
+            .find(|(_, port)| matches!(port, PortState::Open));
         open.map(|(url, _)| *url)
     }
 
@@ -97,20 +99,22 @@ impl Prober {
         );
         let mut listening = None;
         for (url, port) in &clients {
-            if matches!(port, Port::Open) {
+            if matches!(port, PortState::Open) {
                 match self.status(url).await {
                     Ok(status) => return (Evidence::Running(status), (*url).to_owned()),
                     Err(error) => listening = Some(format!("{url}: {error}")),
                 }
             }
         }
-        let open_peer = peers.iter().find(|(_, port)| matches!(port, Port::Open));
+        let open_peer = peers
+            .iter()
+            .find(|(_, port)| matches!(port, PortState::Open));
         let open_peer = open_peer.map(|(url, _)| format!("{url} accepts connections"));
         if let Some(detail) = listening.or(open_peer) {
             return (Evidence::Listening, detail);
         }
         for (url, port) in peers.iter().chain(&clients) {
-            if let Port::Unreachable(error) = port {
+            if let PortState::Unreachable(error) = port {
                 return (Evidence::Unreachable, format!("{url}: {error}"));
             }
         }
@@ -143,45 +147,48 @@ impl Prober {
     }
 }
 
-async fn connect_all(urls: &[String]) -> Vec<(&str, Port)> {
+async fn connect_all(urls: &[String]) -> Vec<(&str, PortState)> {
     let ports = urls.iter().map(async |url| {
         let port = connect(url).await;
-        let unreachable = |error: io::Error| Port::Unreachable(files::words(&error));
+        let unreachable = |error: io::Error| PortState::Unreachable(files::go_error_text(&error));
         (url.as_str(), port.unwrap_or_else(unreachable))
     });
     join_all(ports).await
 }
 
-async fn connect(url: &str) -> io::Result<Port> {
+async fn connect(url: &str) -> io::Result<PortState> {
     let url = Url::parse(url).map_err(io::Error::other)?;
     if url.scheme.is_unix() {
         return match with_timeout(UnixStream::connect(url.address())).await {
-            Ok(_) => Ok(Port::Open),
+            Ok(_) => Ok(PortState::Open),
             // A relative path starts at the member's working directory, which is unknown here.
             Err(error) if !url.address().starts_with('/') => Err(error),
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Port::Closed),
-            Err(error) if error.kind() == ErrorKind::ConnectionRefused => Ok(Port::Closed),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(PortState::Closed),
+            Err(error) if error.kind() == ErrorKind::ConnectionRefused => Ok(PortState::Closed),
             Err(error) => Err(error),
         };
     }
     let addresses = with_timeout(tokio::net::lookup_host(url.address())).await?;
     let attempts = addresses.map(async |address| {
         match with_timeout(TcpStream::connect(address)).await {
-            Ok(_) => Ok(Port::Open),
-            Err(error) if error.kind() == ErrorKind::ConnectionRefused => Ok(Port::Closed),
+            Ok(_) => Ok(PortState::Open),
+            Err(error) if error.kind() == ErrorKind::ConnectionRefused => Ok(PortState::Closed),
             // `localhost` resolves to `::1` even where IPv6 is off, and nothing can listen there.
             Err(error) if address.ip().is_loopback() && error.kind() != ErrorKind::TimedOut => {
-                Ok(Port::Closed)
+                Ok(PortState::Closed)
             }
             Err(error) => Err(error),
         }
     });
     let attempts = join_all(attempts).await;
-    if attempts.iter().any(|port| matches!(port, Ok(Port::Open))) {
-        return Ok(Port::Open);
+    if attempts
+        .iter()
+        .any(|port| matches!(port, Ok(PortState::Open)))
+    {
+        return Ok(PortState::Open);
     }
     let failed = attempts.into_iter().find(Result::is_err);
-    failed.unwrap_or(Ok(Port::Closed))
+    failed.unwrap_or(Ok(PortState::Closed))
 }
 
 async fn with_timeout<T>(operation: impl Future<Output = io::Result<T>>) -> io::Result<T> {

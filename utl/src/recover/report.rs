@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use quorate_core::checkpoint::MemberRecord;
-use quorate_core::offline::{Evidence, Holding, Refusal, Survivor};
+use quorate_core::offline::{DiskSummary, Evidence, Refusal, Survivor};
 use quorate_core::types::{Index, MemberId, Revision, Term};
 use quorate_core::wal::Metadata;
 use quorate_etcd_cli::go::duration;
 use quorate_etcd_cli::table::draw;
 
-use super::probe::Probed;
+use super::probe::ProbeResult;
 
 const COLUMNS: [&str; 8] = [
     "ID",
@@ -23,22 +23,26 @@ const COLUMNS: [&str; 8] = [
 ];
 
 /// One row per member, with the state of its log where that is known.
-pub(super) fn table(survivor: &Survivor, others: &[Probed]) -> String {
-    let own = survivor.holding();
-    let numbers = ((own.last_term, own.last), own.committed, own.revision);
-    let mut rows = vec![row(survivor.own(), "this member".to_owned(), Some(numbers))];
+pub(super) fn table(survivor: &Survivor, others: &[ProbeResult]) -> String {
+    let own = survivor.summary();
+    let log_state = ((own.last_term, own.last), own.committed, own.revision);
+    let mut rows = vec![row(
+        survivor.own(),
+        "this member".to_owned(),
+        Some(log_state),
+    )];
     for other in others {
-        let (state, numbers) = match &other.evidence {
+        let (state, log_state) = match &other.evidence {
             Evidence::Running(status) => {
-                let numbers = (status.last, status.committed, status.revision);
-                ("running", Some(numbers))
+                let log_state = (status.last, status.committed, status.revision);
+                ("running", Some(log_state))
             }
             Evidence::Down => ("down", None),
             Evidence::Unreachable => ("unreachable", None),
             _ => ("running, status unknown", None),
         };
         let state = format!("{state}: {}", other.detail.replace(char::is_control, " "));
-        rows.push(row(&other.record, state, numbers));
+        rows.push(row(&other.record, state, log_state));
     }
     draw(&COLUMNS, &rows)
 }
@@ -46,7 +50,7 @@ pub(super) fn table(survivor: &Survivor, others: &[Probed]) -> String {
 fn row(
     record: &MemberRecord,
     state: String,
-    numbers: Option<((Term, Index), Index, Revision)>,
+    log_state: Option<((Term, Index), Index, Revision)>,
 ) -> Vec<String> {
     let role = if record.is_learner {
         "learner"
@@ -55,7 +59,7 @@ fn row(
     };
     let id = format!("{:x}", record.id.0);
     let mut row = vec![id, name(record), role.to_owned(), state];
-    match numbers {
+    match log_state {
         Some(((term, last), committed, revision)) => {
             row.extend([term.0, last.0, committed.0].map(|number| number.to_string()));
             row.push(revision.0.to_string());
@@ -73,7 +77,7 @@ fn name(record: &MemberRecord) -> String {
 }
 
 /// Why nothing was done, and what the operator can do.
-pub(super) fn refusal(refusal: &Refusal, others: &[Probed]) -> String {
+pub(super) fn refusal(refusal: &Refusal, others: &[ProbeResult]) -> String {
     let member = |id: &MemberId| match others.iter().find(|other| other.record.id == *id) {
         Some(other) => format!("{:x} ({})", id.0, name(&other.record)),
         None => format!("{:x}", id.0),
@@ -125,19 +129,19 @@ pub(super) fn refusal(refusal: &Refusal, others: &[Probed]) -> String {
 }
 
 /// Which acknowledged writes the recovery may lose.
-pub(super) fn loss(holding: &Holding, others: &[Probed]) -> String {
+pub(super) fn loss(disk_summary: &DiskSummary, others: &[ProbeResult]) -> String {
     let down = others.iter().map(|other| &other.evidence);
     match down.filter(|evidence| **evidence == Evidence::Down).count() {
         0 => "nothing, because no other member has a more up-to-date Raft log.".to_owned(),
         down => format!(
             "any writes that reached only the {down} member(s) that are down. This member has \
              every committed entry up to index {}.",
-            holding.committed.0
+            disk_summary.committed.0
         ),
     }
 }
 
-pub(super) fn next_steps(new: Metadata, took: Duration) -> String {
+pub(super) fn next_steps(new: Metadata, elapsed: Duration) -> String {
     format!(
         "\n\
          Recovered in {}: cluster {:x} with member {:x}. Do not run this command on another \
@@ -148,7 +152,7 @@ pub(super) fn next_steps(new: Metadata, took: Duration) -> String {
          3. Add the other members one at a time: run `quoratectl member add NAME --peer-urls URL \
          --learner`,\n   start the member with --initial-cluster-state=existing, then run \
          `quoratectl member promote ID`.\n",
-        duration::format(took),
+        duration::format(elapsed),
         new.cluster.0,
         new.member.0
     )

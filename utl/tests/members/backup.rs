@@ -12,27 +12,27 @@ use crate::quorateutl;
 use crate::support::Member;
 
 /// What it prints when all is well.
-pub(crate) fn printed(directory: &Path, arguments: &[&str]) -> String {
+pub(crate) fn run_ok(directory: &Path, arguments: &[&str]) -> String {
     let output = quorateutl(directory, arguments);
     assert!(output.status.success(), "{arguments:?}: {output:?}");
     String::from_utf8(output.stdout).expect("text")
 }
 
 /// Its last words, when it fails with this exit code.
-pub(crate) fn refused(directory: &Path, arguments: &[&str], code: i32) -> String {
+pub(crate) fn run_failing(directory: &Path, arguments: &[&str], code: i32) -> String {
     let output = quorateutl(directory, arguments);
     assert_eq!(
         output.status.code(),
         Some(code),
         "{arguments:?}: {output:?}"
     );
-    let words = String::from_utf8(output.stderr).expect("text");
-    let at = words.find("Error: ").expect("an error");
-    words[at..].trim_end().to_owned()
+    let stderr = String::from_utf8(output.stderr).expect("text");
+    let at = stderr.find("Error: ").expect("an error");
+    stderr[at..].trim_end().to_owned()
 }
 
 /// A stopped member's backup in a file `backup.db`, and the hash that it had.
-pub(crate) async fn backup() -> (TempDir, pb::HashKvResponse) {
+pub(crate) async fn save_snapshot() -> (TempDir, pb::HashKvResponse) {
     let mut member = Member::alone();
     let mut kv = member.kv().await;
     for number in 0..60 {
@@ -67,15 +67,15 @@ pub(crate) async fn backup() -> (TempDir, pb::HashKvResponse) {
     (directory, hash)
 }
 
-fn names(directory: &Path) -> Vec<PathBuf> {
+fn list_directory(directory: &Path) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(directory).expect("it is there");
-    let mut names: Vec<_> = entries.map(|entry| entry.expect("listed").path()).collect();
-    names.sort();
-    names
+    let mut list_directory: Vec<_> = entries.map(|entry| entry.expect("listed").path()).collect();
+    list_directory.sort();
+    list_directory
 }
 
 /// Restores the directory of each of these members, which have not been started.
-fn restore(directory: &Path, members: &[Member], more: &[&str]) {
+fn restore(directory: &Path, members: &[Member], extra_flags: &[&str]) {
     let cluster: Vec<_> = members
         .iter()
         .map(|member| format!("{}={}", member.name, member.peer_url))
@@ -87,17 +87,17 @@ fn restore(directory: &Path, members: &[Member], more: &[&str]) {
         arguments.extend([data.to_str().expect("UTF-8"), "--name", &member.name]);
         arguments.extend(["--initial-advertise-peer-urls", &member.peer_url]);
         arguments.extend(["--initial-cluster", &cluster]);
-        arguments.extend(more);
-        printed(directory, &arguments);
+        arguments.extend(extra_flags);
+        run_ok(directory, &arguments);
     }
 }
 
 #[tokio::test]
-async fn a_backup_becomes_a_new_cluster_of_three() {
-    let (directory, hash) = backup().await;
+async fn snapshot_restores_to_a_three_member_cluster() {
+    let (directory, hash) = save_snapshot().await;
     let directory = directory.path();
     let before = std::fs::read(directory.join("backup.db")).expect("it is there");
-    let status = printed(
+    let status = run_ok(
         directory,
         &["snapshot", "status", "backup.db", "-w", "json"],
     );
@@ -106,7 +106,7 @@ async fn a_backup_becomes_a_new_cluster_of_three() {
         "{status}"
     );
     assert_eq!(
-        printed(directory, &["hashkv", "backup.db"]),
+        run_ok(directory, &["hashkv", "backup.db"]),
         format!("{}, 62, -1\n", hash.hash)
     );
     assert!(
@@ -145,13 +145,13 @@ async fn a_backup_becomes_a_new_cluster_of_three() {
         ..pb::PutRequest::default()
     };
     let mut kv = members[1].kv().await;
-    let answer = kv.put(put).await.expect("it serves").into_inner();
-    assert_eq!(answer.header.expect("a header").revision, 63);
+    let response = kv.put(put).await.expect("it serves").into_inner();
+    assert_eq!(response.header.expect("a header").revision, 63);
 }
 
 #[tokio::test]
-async fn who_joins_a_restored_cluster_gets_what_was_in_the_backup() {
-    let (directory, hash) = backup().await;
+async fn member_joining_a_restored_cluster_receives_the_restored_data() {
+    let (directory, hash) = save_snapshot().await;
     let mut members = Member::cluster(1);
     restore(directory.path(), &members, &[]);
     members[0].start();
@@ -166,8 +166,8 @@ async fn who_joins_a_restored_cluster_gets_what_was_in_the_backup() {
 }
 
 #[tokio::test]
-async fn revisions_that_the_backup_never_had_are_compacted() {
-    let (directory, _) = backup().await;
+async fn bumped_revisions_are_marked_compacted() {
+    let (directory, _) = save_snapshot().await;
     let mut members = Member::cluster(1);
     let bump = ["--bump-revision", "1000", "--mark-compacted"];
     restore(directory.path(), &members, &bump);
@@ -215,8 +215,8 @@ async fn revisions_that_the_backup_never_had_are_compacted() {
 }
 
 #[tokio::test]
-async fn a_bad_backup_is_refused_and_nothing_is_made() {
-    let (directory, _) = backup().await;
+async fn invalid_restore_fails_and_creates_no_files() {
+    let (directory, _) = save_snapshot().await;
     let directory = directory.path();
     let good = std::fs::read(directory.join("backup.db")).expect("it is there");
     let end = good.len() - 32;
@@ -233,15 +233,19 @@ async fn a_bad_backup_is_refused_and_nothing_is_made() {
     let root = u64::from_le_bytes(good[32..40].try_into().expect("eight bytes")) as usize;
     bad_page[root * 4096..][..4096].fill(0);
     write("bad-page.db", &bad_page);
-    let before = names(directory);
+    let before = list_directory(directory);
 
-    let restore = |file: &str, more: &[&str]| {
-        let arguments = [&["snapshot", "restore", file, "--data-dir", "data"], more].concat();
-        refused(directory, &arguments, 1)
+    let restore = |file: &str, extra_flags: &[&str]| {
+        let arguments = [
+            &["snapshot", "restore", file, "--data-dir", "data"],
+            extra_flags,
+        ]
+        .concat();
+        run_failing(directory, &arguments, 1)
     };
-    let words = restore("broken.db", &[]);
-    assert!(words.starts_with("Error: expected sha256 ["), "{words}");
-    assert!(words.contains("], got ["), "{words}");
+    let stderr = restore("broken.db", &[]);
+    assert!(stderr.starts_with("Error: expected sha256 ["), "{stderr}");
+    assert!(stderr.contains("], got ["), "{stderr}");
     for file in ["truncated.db", "no-digest.db"] {
         assert_eq!(
             restore(file, &[]),
@@ -258,10 +262,10 @@ async fn a_bad_backup_is_refused_and_nothing_is_made() {
     );
     for file in ["broken.db", "truncated.db", "bad-page.db"] {
         let damage = "Error: snapshot file integrity check failed. 1 errors found.\ndatabase file is damaged: ";
-        let words = restore(file, &["--skip-hash-check"]);
-        assert!(words.starts_with(damage), "{file}: {words}");
-        let words = refused(directory, &["snapshot", "status", file], 1);
-        assert!(words.starts_with(damage), "{file}: {words}");
+        let stderr = restore(file, &["--skip-hash-check"]);
+        assert!(stderr.starts_with(damage), "{file}: {stderr}");
+        let stderr = run_failing(directory, &["snapshot", "status", file], 1);
+        assert!(stderr.starts_with(damage), "{file}: {stderr}");
     }
     let cluster = |text| ["--initial-cluster", text];
     assert_eq!(
@@ -280,7 +284,7 @@ async fn a_bad_backup_is_refused_and_nothing_is_made() {
         "Error: URL scheme must be http, https, unix, or unixs: x"
     );
     assert_eq!(
-        refused(
+        run_failing(
             directory,
             &["snapshot", "restore", "backup.db", "--bump-revision", "1"],
             128
@@ -288,7 +292,7 @@ async fn a_bad_backup_is_refused_and_nothing_is_made() {
         "Error: --mark-compacted required if --revision-bump > 0"
     );
     assert_eq!(
-        refused(
+        run_failing(
             directory,
             &["snapshot", "restore", "backup.db", "--data-dir", "."],
             1
@@ -299,11 +303,15 @@ async fn a_bad_backup_is_refused_and_nothing_is_made() {
         restore("backup.db", &["--wal-dir", "."]),
         "Error: wal-dir \".\" exists"
     );
-    assert_eq!(names(directory), before, "nothing was made or removed");
+    assert_eq!(
+        list_directory(directory),
+        before,
+        "nothing was made or removed"
+    );
 }
 
 #[tokio::test]
-async fn an_image_is_written_anew_and_serves_as_before() {
+async fn defrag_and_migrate_preserve_the_data() {
     let mut member = Member::alone();
     let put = pb::PutRequest {
         key: "key".into(),
@@ -317,38 +325,38 @@ async fn an_image_is_written_anew_and_serves_as_before() {
     // A clean stop leaves an image.
     assert!(member.terminate().success());
     member.start();
-    let words = refused(
+    let stderr = run_failing(
         here,
         &["--timeout", "100ms", "defrag", "--data-dir", data],
         1,
     );
-    assert!(words.contains("timeout"), "a member works on it: {words}");
+    assert!(stderr.contains("timeout"), "a member works on it: {stderr}");
     assert!(member.terminate().success());
 
-    let status = |of: &str| printed(here, &["snapshot", "status", of]);
-    let image = format!("{data}/member/snap/db");
-    let before = status(&image);
-    printed(here, &["defrag", "--data-dir", data]);
-    assert_eq!(status(&image), before);
-    printed(
+    let status = |path: &str| run_ok(here, &["snapshot", "status", path]);
+    let checkpoint = format!("{data}/member/snap/db");
+    let before = status(&checkpoint);
+    run_ok(here, &["defrag", "--data-dir", data]);
+    assert_eq!(status(&checkpoint), before);
+    run_ok(
         here,
         &["migrate", "--data-dir", data, "--target-version", "3.5"],
     );
-    assert!(status(&image).ends_with(", \n"), "3.5 says no version");
-    printed(
+    assert!(status(&checkpoint).ends_with(", \n"), "3.5 says no version");
+    run_ok(
         here,
         &["migrate", "--data-dir", data, "--target-version", "3.7"],
     );
-    assert_eq!(status(&image), before);
+    assert_eq!(status(&checkpoint), before);
     assert_eq!(
-        refused(
+        run_failing(
             here,
             &["migrate", "--data-dir", data, "--target-version", "3.8"],
             1
         ),
         "Error: cannot create migration plan: version \"3.8.0\" is not supported"
     );
-    assert_eq!(status(&image), before);
+    assert_eq!(status(&checkpoint), before);
     member.start();
     let range = pb::RangeRequest {
         key: "key".into(),

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use quorate_proto::etcdserverpb as pb;
 use tempfile::TempDir;
 
-use crate::backup::refused;
+use crate::backup::run_failing;
 use crate::quorateutl;
 use crate::recover::{count, put};
 use crate::support::Member;
@@ -22,7 +22,7 @@ async fn killed_member() -> Member {
 }
 
 /// Restores `file` as the data of `members[number]`, and returns the log.
-fn restore(file: &Path, members: &[Member], number: usize, more: &[&str]) -> String {
+fn restore(file: &Path, members: &[Member], number: usize, extra_flags: &[&str]) -> String {
     let cluster = members
         .iter()
         .map(|it| format!("{}={}", it.name, it.peer_url));
@@ -32,16 +32,16 @@ fn restore(file: &Path, members: &[Member], number: usize, more: &[&str]) -> Str
     arguments.extend([file.to_str().unwrap(), "--data-dir", data.to_str().unwrap()]);
     arguments.extend(["--name", &member.name, "--initial-cluster", &cluster]);
     arguments.extend(["--initial-advertise-peer-urls", &member.peer_url]);
-    arguments.extend(more);
+    arguments.extend(extra_flags);
     let output = quorateutl(Path::new("."), &arguments);
     assert!(output.status.success(), "{output:?}");
     String::from_utf8(output.stderr).unwrap()
 }
 
 /// Restores `file` as a cluster of one. Returns the log and the number of restored keys.
-async fn restore_alone(file: &Path, more: &[&str]) -> (String, i64) {
+async fn restore_alone(file: &Path, extra_flags: &[&str]) -> (String, i64) {
     let mut members = Member::cluster(1);
-    let log = restore(file, &members, 0, more);
+    let log = restore(file, &members, 0, extra_flags);
     members[0].start();
     (log, count(&members[0]).await)
 }
@@ -117,7 +117,7 @@ async fn an_unusable_wal_is_reported_and_never_applied() {
         "--source-wal-dir",
         wal.to_str().unwrap(),
     ]);
-    let error = refused(directory.path(), &arguments, 1);
+    let error = run_failing(directory.path(), &arguments, 1);
     assert!(error.contains("cannot replay the WAL"), "{error}");
     assert_eq!(directory.path().read_dir().unwrap().count(), 0);
 

@@ -3,7 +3,7 @@
 use std::os::unix::fs::{MetadataExt as _, symlink};
 use std::path::Path;
 
-use crate::backup::{backup, printed, refused};
+use crate::backup::{run_failing, run_ok, save_snapshot};
 
 const SEGMENT: &str = "0000000000000000-0000000000000000.wal";
 
@@ -26,8 +26,8 @@ fn restore<'a>(file: &'a str, data: &'a str, wal: &'a str) -> [&'a str; 7] {
 }
 
 #[tokio::test]
-async fn fresh_volumes_are_restored_to_in_place_however_they_are_spelled() {
-    let (directory, _) = backup().await;
+async fn restore_reuses_empty_volumes_for_any_path_spelling() {
+    let (directory, _) = save_snapshot().await;
     // The WAL's real directory, and the values of --data-dir and --wal-dir.
     for (number, (real, data_flag, wal_flag)) in [
         ("wal", "data", "wal"),
@@ -46,7 +46,7 @@ async fn fresh_volumes_are_restored_to_in_place_however_they_are_spelled() {
         let inodes = [volume(&data), volume(&wal)];
         symlink(&data, root.join("link-to-data")).unwrap();
         symlink(&wal, root.join("link-to-wal")).unwrap();
-        printed(&root, &restore("../backup.db", data_flag, wal_flag));
+        run_ok(&root, &restore("../backup.db", data_flag, wal_flag));
         assert!(data.join("member/snap/db").is_file() && wal.join(SEGMENT).is_file());
         assert_eq!(wal.read_dir().unwrap().count(), 2, "{wal_flag}");
         assert_eq!([&data, &wal].map(|it| it.metadata().unwrap().ino()), inodes);
@@ -55,13 +55,13 @@ async fn fresh_volumes_are_restored_to_in_place_however_they_are_spelled() {
 
 #[tokio::test]
 async fn a_failed_restore_removes_only_what_it_created() {
-    let (directory, _) = backup().await;
+    let (directory, _) = save_snapshot().await;
     let root = directory.path();
     let mut damaged = std::fs::read(root.join("backup.db")).unwrap();
     *damaged.last_mut().unwrap() ^= 1;
     std::fs::write(root.join("damaged.db"), damaged).unwrap();
     volume(&root.join("wal"));
-    refused(root, &restore("damaged.db", "new/parents/data", "wal"), 1);
+    run_failing(root, &restore("damaged.db", "new/parents/data", "wal"), 1);
     assert!(!root.join("new").exists());
     assert_eq!(root.join("wal").read_dir().unwrap().count(), 1);
 }

@@ -8,11 +8,11 @@ use std::process::{Command, Stdio};
 use quorate_net::grpc::etcdserverpb::auth_client::AuthClient;
 use quorate_proto::etcdserverpb as pb;
 
-use crate::backup::{printed, refused};
+use crate::backup::{run_failing, run_ok};
 use crate::cluster;
 use crate::support::Member;
 
-fn recover(data: &Path, answer: &str) -> (bool, String) {
+fn recover(data: &Path, confirmation: &str) -> (bool, String) {
     let mut child = Command::new(env!("CARGO_BIN_EXE_quorateutl"))
         .args(["recover", "--data-dir"])
         .arg(data)
@@ -23,7 +23,7 @@ fn recover(data: &Path, answer: &str) -> (bool, String) {
         .expect("the binary was built for this test");
     let mut stdin = child.stdin.take().expect("it is piped");
     // It may have ended without a question.
-    let _ = writeln!(stdin, "{answer}");
+    let _ = writeln!(stdin, "{confirmation}");
     drop(stdin);
     let output = child.wait_with_output().expect("it ends");
     let text = [output.stdout, output.stderr].concat();
@@ -37,8 +37,8 @@ pub(crate) async fn put(member: &Member, key: &str) -> i64 {
         value: "v".into(),
         ..pb::PutRequest::default()
     };
-    let answer = member.kv().await.put(request).await.expect("it serves");
-    answer.into_inner().header.expect("it has one").revision
+    let response = member.kv().await.put(request).await.expect("it serves");
+    response.into_inner().header.expect("it has one").revision
 }
 
 pub(crate) async fn count(member: &Member) -> i64 {
@@ -48,12 +48,12 @@ pub(crate) async fn count(member: &Member) -> i64 {
         count_only: true,
         ..pb::RangeRequest::default()
     };
-    let answer = member.kv().await.range(request).await.expect("it serves");
-    answer.into_inner().count
+    let response = member.kv().await.range(request).await.expect("it serves");
+    response.into_inner().count
 }
 
 #[tokio::test]
-async fn a_survivor_becomes_a_new_cluster_after_a_yes() {
+async fn confirmed_recovery_creates_a_new_cluster() {
     let mut members = Member::cluster(3);
     members.iter_mut().for_each(Member::launch);
     members.iter().for_each(Member::wait_ready);
@@ -63,24 +63,30 @@ async fn a_survivor_becomes_a_new_cluster_after_a_yes() {
     }
     assert_eq!(count(&members[0]).await, 50, "it has applied all");
     let data = members[0].data_dir();
-    let (done, text) = recover(&data, "yes");
-    assert!(!done && text.contains("stop the member first"), "{text}");
+    let (succeeded, text) = recover(&data, "yes");
+    assert!(
+        !succeeded && text.contains("stop the member first"),
+        "{text}"
+    );
 
     assert!(members[0].terminate().success());
-    let (done, text) = recover(&data, "yes");
-    assert!(!done && text.contains("the quorum is not lost"), "{text}");
+    let (succeeded, text) = recover(&data, "yes");
+    assert!(
+        !succeeded && text.contains("the quorum is not lost"),
+        "{text}"
+    );
 
     members[1].kill();
     members[2].kill();
-    let (done, text) = recover(&data, "no");
-    assert!(!done && text.contains("nothing was changed"), "{text}");
+    let (succeeded, text) = recover(&data, "no");
+    assert!(!succeeded && text.contains("nothing was changed"), "{text}");
     assert_eq!(
         text.matches("down: connection refused").count(),
         2,
         "{text}"
     );
-    let (done, text) = recover(&data, "yes");
-    assert!(done && text.contains("Recovered in"), "{text}");
+    let (succeeded, text) = recover(&data, "yes");
+    assert!(succeeded && text.contains("Recovered in"), "{text}");
 
     members[0].start();
     assert_eq!(count(&members[0]).await, 50, "nothing is lost");
@@ -107,8 +113,8 @@ async fn three_with_one_stopped() -> Vec<Member> {
 
 /// Asserts that `recover` refuses for `reason`, and moves nothing aside.
 fn assert_refused(member: &Member, reason: &str) {
-    let (done, text) = recover(&member.data_dir(), "yes");
-    assert!(!done && text.contains(reason), "{text}");
+    let (succeeded, text) = recover(&member.data_dir(), "yes");
+    assert!(!succeeded && text.contains(reason), "{text}");
     assert_eq!(member.data_dir().read_dir().unwrap().count(), 1);
 }
 
@@ -117,7 +123,7 @@ fn listen_at(url: &str) -> TcpListener {
 }
 
 #[tokio::test]
-async fn members_that_reject_the_status_request_are_not_taken_for_dead() {
+async fn member_that_rejects_status_requests_counts_as_running() {
     let mut members = Member::cluster(3);
     cluster::start(&mut members);
     let mut auth = AuthClient::new(members[1].channel().await);
@@ -155,12 +161,12 @@ async fn any_open_port_of_any_member_prevents_recovery() {
 }
 
 #[tokio::test]
-async fn a_second_survivor_is_not_recovered_next_to_the_first() {
+async fn second_survivor_cannot_be_recovered_after_the_first() {
     let mut members = three_with_one_stopped().await;
     members[1].kill();
     members[2].kill();
-    let (done, text) = recover(&members[1].data_dir(), "yes");
-    assert!(done, "{text}");
+    let (succeeded, text) = recover(&members[1].data_dir(), "yes");
+    assert!(succeeded, "{text}");
     members[1].start();
     assert_refused(&members[0], "already recovered");
 }
@@ -197,7 +203,7 @@ async fn a_member_that_returns_while_the_prompt_is_open_prevents_recovery() {
 }
 
 #[tokio::test]
-async fn an_unreachable_member_needs_the_operators_word() {
+async fn unreachable_member_requires_assume_down() {
     let mut member = Member::alone();
     // A relative socket path may exist in the member's working directory.
     let add = pb::MemberAddRequest {
@@ -211,9 +217,9 @@ async fn an_unreachable_member_needs_the_operators_word() {
 
     let data = member.data_dir();
     let command = ["recover", "--yes", "--data-dir", ".", "--assume-down"];
-    let error = refused(&data, &[&command[..], &["other"]].concat(), 128);
+    let error = run_failing(&data, &[&command[..], &["other"]].concat(), 128);
     assert!(error.contains("not the name or ID"), "{error}");
-    printed(&data, &[&command[..], &[&id]].concat());
+    run_ok(&data, &[&command[..], &[&id]].concat());
     member.start();
     put(&member, "k").await;
 }
@@ -229,7 +235,7 @@ async fn an_interrupted_recovery_is_undone_by_the_next_run() {
     assert!(data.join("member/snap/notes").exists());
     let new_database = std::fs::read(data.join("member/snap/db")).unwrap();
     let wrong_wal = ["recover", "--data-dir", ".", "--wal-dir", "elsewhere"];
-    refused(&data, &wrong_wal, 1);
+    run_failing(&data, &wrong_wal, 1);
     assert!(std::fs::read(data.join("member/snap/db")).unwrap() == new_database);
 
     // Go back to the moment before the new WAL was in place.
@@ -243,9 +249,9 @@ async fn an_interrupted_recovery_is_undone_by_the_next_run() {
             std::fs::remove_file(segment).unwrap();
         }
     }
-    let (done, text) = recover(&data, "no");
+    let (succeeded, text) = recover(&data, "no");
     assert!(
-        !done && text.contains("Rolled back an interrupted recovery"),
+        !succeeded && text.contains("Rolled back an interrupted recovery"),
         "{text}"
     );
     cluster::start(&mut members);

@@ -10,7 +10,7 @@ use crate::quorateutl;
 use crate::support::Member;
 
 #[tokio::test]
-async fn a_cluster_gets_past_an_entry_that_cannot_be_applied_and_loses_nothing_else() {
+async fn skipping_an_unsupported_entry_preserves_all_other_writes() {
     let mut members = Member::cluster(3);
     start(&mut members);
     members[0]
@@ -48,23 +48,23 @@ async fn a_cluster_gets_past_an_entry_that_cannot_be_applied_and_loses_nothing_e
         let index = index.to_string();
         let arguments = ["skip-entry", "--data-dir", ".", "--index", &index];
         let output = quorateutl(&directory, &arguments);
-        let words = String::from_utf8(output.stderr).expect("text");
-        (output.status.success(), words)
+        let expected = String::from_utf8(output.stderr).expect("text");
+        (output.status.success(), expected)
     };
     for member in &members {
-        for (index, words) in [
+        for (index, expected) in [
             (index + 1, "because this version can apply it"),
             (index + 2, "has no entry"),
         ] {
-            let (done, said) = skip(member, index);
-            assert!(!done && said.contains(words), "{said}");
+            let (succeeded, stderr) = skip(member, index);
+            assert!(!succeeded && stderr.contains(expected), "{stderr}");
         }
-        for words in [
+        for expected in [
             "replaced the entry with a no-op",
             "the entry is already a no-op",
         ] {
-            let (done, said) = skip(member, index);
-            assert!(done && said.contains(words), "{said}");
+            let (succeeded, stderr) = skip(member, index);
+            assert!(succeeded && stderr.contains(expected), "{stderr}");
         }
     }
     start(&mut members);

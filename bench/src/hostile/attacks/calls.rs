@@ -7,7 +7,7 @@ use quorate_proto::etcdserverpb as pb;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use super::super::wire::{self, DATA, END_HEADERS, HEADERS, frame, whole_call};
+use super::super::wire::{self, DATA, END_HEADERS, HEADERS, frame, unary_call};
 use super::Attack;
 
 const PUT: &str = "/etcdserverpb.KV/Put";
@@ -24,53 +24,53 @@ pub(super) const ATTACKS: &[Attack] = &[
     Attack {
         name: "a message said to have 4 GB",
         connections: 8,
-        tactic: |stream| Box::pin(once(stream, prefixed(0, u32::MAX))),
+        per_connection: |stream| Box::pin(once(stream, prefixed(0, u32::MAX))),
     },
     Attack {
         name: "a message said to be compressed",
         connections: 8,
-        tactic: |stream| Box::pin(once(stream, prefixed(1, 100))),
+        per_connection: |stream| Box::pin(once(stream, prefixed(1, 100))),
     },
     Attack {
         name: "transactions nested 10,000 deep",
         connections: 8,
-        tactic: |stream| Box::pin(once(stream, whole_call(1, TXN, &nested(10_000)))),
+        per_connection: |stream| Box::pin(once(stream, unary_call(1, TXN, &nested(10_000)))),
     },
     Attack {
         name: "transactions of 50,000 operations",
         connections: 8,
-        tactic: |stream| Box::pin(once(stream, whole_call(1, TXN, &wide(50_000)))),
+        per_connection: |stream| Box::pin(once(stream, unary_call(1, TXN, &wide(50_000)))),
     },
     Attack {
         name: "values beyond the limit",
         connections: 8,
-        tactic: |stream| Box::pin(once(stream, whole_call(1, PUT, &put(3 << 20)))),
+        per_connection: |stream| Box::pin(once(stream, unary_call(1, PUT, &put(3 << 20)))),
     },
     Attack {
         name: "ranges over everything",
         connections: 4,
-        tactic: |stream| Box::pin(ranges(stream)),
+        per_connection: |stream| Box::pin(ranges(stream)),
     },
     Attack {
         name: "answers that nobody takes",
         connections: 2,
-        tactic: |stream| Box::pin(stuck_ranges(stream)),
+        per_connection: |stream| Box::pin(stuck_ranges(stream)),
     },
     Attack {
         name: "watches that nobody listens to",
         connections: 4,
-        tactic: |stream| Box::pin(watches(stream)),
+        per_connection: |stream| Box::pin(watches(stream)),
     },
     Attack {
         name: "leases without end",
         connections: 4,
-        tactic: |stream| Box::pin(grants(stream)),
+        per_connection: |stream| Box::pin(grants(stream)),
     },
 ];
 
 /// Sends this and waits for what the server says to it.
 async fn once(mut stream: TcpStream, bytes: Vec<u8>) -> io::Result<()> {
-    wire::greet(&mut stream, &[]).await?;
+    wire::send_preface(&mut stream, &[]).await?;
     stream.write_all(&bytes).await?;
     until_trailers(&mut stream).await
 }
@@ -78,13 +78,13 @@ async fn once(mut stream: TcpStream, bytes: Vec<u8>) -> io::Result<()> {
 /// Reads frames until a call has ended, or the connection.
 async fn until_trailers(stream: &mut TcpStream) -> io::Result<()> {
     loop {
-        let mut head = [0; 9];
-        stream.read_exact(&mut head).await?;
-        let length = u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize;
+        let mut header = [0; 9];
+        stream.read_exact(&mut header).await?;
+        let length = u32::from_be_bytes([0, header[0], header[1], header[2]]) as usize;
         let mut payload = vec![0; length];
         stream.read_exact(&mut payload).await?;
-        let ends_call = head[3] == HEADERS && head[4] & wire::END_STREAM != 0;
-        if ends_call || head[3] == wire::RST_STREAM {
+        let ends_call = header[3] == HEADERS && header[4] & wire::END_STREAM != 0;
+        if ends_call || header[3] == wire::RST_STREAM {
             return Ok(());
         }
     }
@@ -95,7 +95,7 @@ fn prefixed(compressed: u8, length: u32) -> Vec<u8> {
     let mut data = vec![compressed];
     data.extend(length.to_be_bytes());
     data.extend([1; 100]);
-    let mut bytes = frame(HEADERS, END_HEADERS, 1, &wire::call(PUT));
+    let mut bytes = frame(HEADERS, END_HEADERS, 1, &wire::request_headers(PUT));
     bytes.extend(frame(DATA, 0, 1, &data));
     bytes
 }
@@ -143,13 +143,13 @@ fn everything() -> Vec<u8> {
 
 /// One after the other, each read to its end.
 async fn ranges(mut stream: TcpStream) -> io::Result<()> {
-    wire::greet(&mut stream, &[(INITIAL_WINDOW, WINDOW_MAX)]).await?;
+    wire::send_preface(&mut stream, &[(INITIAL_WINDOW, WINDOW_MAX)]).await?;
     let more = WINDOW_MAX - 65_535;
     let window = frame(wire::WINDOW_UPDATE, 0, 0, &more.to_be_bytes());
     stream.write_all(&window).await?;
     for number in (1..).step_by(2).take(20) {
         stream
-            .write_all(&whole_call(number, RANGE, &everything()))
+            .write_all(&unary_call(number, RANGE, &everything()))
             .await?;
         until_trailers(&mut stream).await?;
     }
@@ -158,10 +158,10 @@ async fn ranges(mut stream: TcpStream) -> io::Result<()> {
 
 /// Twenty at once, of which not one byte may be sent.
 async fn stuck_ranges(mut stream: TcpStream) -> io::Result<()> {
-    wire::greet(&mut stream, &[(INITIAL_WINDOW, 0)]).await?;
+    wire::send_preface(&mut stream, &[(INITIAL_WINDOW, 0)]).await?;
     for number in (1..).step_by(2).take(20) {
         stream
-            .write_all(&whole_call(number, RANGE, &everything()))
+            .write_all(&unary_call(number, RANGE, &everything()))
             .await?;
     }
     std::future::pending().await
@@ -169,7 +169,7 @@ async fn stuck_ranges(mut stream: TcpStream) -> io::Result<()> {
 
 /// Twenty thousand on one stream, from the first revision on.
 async fn watches(mut stream: TcpStream) -> io::Result<()> {
-    wire::greet(&mut stream, &[(INITIAL_WINDOW, 0)]).await?;
+    wire::send_preface(&mut stream, &[(INITIAL_WINDOW, 0)]).await?;
     let create = pb::WatchCreateRequest {
         key: vec![0].into(),
         range_end: vec![0].into(),
@@ -179,9 +179,14 @@ async fn watches(mut stream: TcpStream) -> io::Result<()> {
     let request = pb::WatchRequest {
         request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)),
     };
-    let request = wire::message(&request.encode_to_vec());
+    let request = wire::grpc_message(&request.encode_to_vec());
     stream
-        .write_all(&frame(HEADERS, END_HEADERS, 1, &wire::call(WATCH)))
+        .write_all(&frame(
+            HEADERS,
+            END_HEADERS,
+            1,
+            &wire::request_headers(WATCH),
+        ))
         .await?;
     for _ in 0..20 {
         for piece in request.repeat(1_000).chunks(16 * 1024) {
@@ -192,10 +197,10 @@ async fn watches(mut stream: TcpStream) -> io::Result<()> {
 }
 
 async fn grants(mut stream: TcpStream) -> io::Result<()> {
-    wire::greet(&mut stream, &[(INITIAL_WINDOW, WINDOW_MAX)]).await?;
+    wire::send_preface(&mut stream, &[(INITIAL_WINDOW, WINDOW_MAX)]).await?;
     let grant = pb::LeaseGrantRequest { ttl: 5, id: 0 }.encode_to_vec();
     for number in (1..).step_by(2).take(1_000) {
-        stream.write_all(&whole_call(number, GRANT, &grant)).await?;
+        stream.write_all(&unary_call(number, GRANT, &grant)).await?;
         until_trailers(&mut stream).await?;
     }
     Ok(())

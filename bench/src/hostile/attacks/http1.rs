@@ -10,29 +10,29 @@ use tokio::time::sleep;
 use super::Attack;
 
 /// Between two bytes of a client that is slow on purpose.
-const SLOWNESS: Duration = Duration::from_millis(100);
+const DRIP_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) const ATTACKS: &[Attack] = &[
     Attack {
         name: "connections that say nothing",
         connections: 500,
-        tactic: |stream| Box::pin(listen(stream)),
+        per_connection: |stream| Box::pin(read_until_closed(stream)),
     },
     Attack {
         name: "connections that come and go",
         connections: 50,
-        tactic: |_stream| Box::pin(async { Ok(()) }),
+        per_connection: |_stream| Box::pin(async { Ok(()) }),
     },
     Attack {
         name: "noise",
         connections: 20,
-        tactic: |stream| Box::pin(noise(stream)),
+        per_connection: |stream| Box::pin(noise(stream)),
     },
     Attack {
         name: "headers a few bytes at a time",
         connections: 500,
-        tactic: |stream| {
-            Box::pin(slowly(
+        per_connection: |stream| {
+            Box::pin(drip(
                 stream,
                 "GET /health HTTP/1.1\r\nHost: a\r\n",
                 b"B: c\r\n",
@@ -42,24 +42,20 @@ pub(super) const ATTACKS: &[Attack] = &[
     Attack {
         name: "a body a byte at a time",
         connections: 500,
-        tactic: |stream| Box::pin(slowly(stream, LONG_BODY, b" ")),
+        per_connection: |stream| Box::pin(drip(stream, LONG_BODY, b" ")),
     },
     Attack {
         name: "a header without end",
         connections: 8,
-        tactic: |stream| {
-            Box::pin(endlessly(
-                stream,
-                "GET /health HTTP/1.1\r\nA: ",
-                &[b'a'; 16384],
-            ))
+        per_connection: |stream| {
+            Box::pin(flood(stream, "GET /health HTTP/1.1\r\nA: ", &[b'a'; 16384]))
         },
     },
     Attack {
         name: "headers without end",
         connections: 8,
-        tactic: |stream| {
-            Box::pin(endlessly(
+        per_connection: |stream| {
+            Box::pin(flood(
                 stream,
                 "GET /health HTTP/1.1\r\n",
                 b"A: b\r\nC: d\r\n",
@@ -69,20 +65,20 @@ pub(super) const ATTACKS: &[Attack] = &[
     Attack {
         name: "a body without end",
         connections: 8,
-        tactic: |stream| Box::pin(endlessly(stream, CHUNKED, b"8\r\n        \r\n")),
+        per_connection: |stream| Box::pin(flood(stream, CHUNKED, b"8\r\n        \r\n")),
     },
     Attack {
         name: "requests whose answers nobody reads",
         connections: 8,
-        tactic: |stream| {
+        per_connection: |stream| {
             let request = b"GET /metrics HTTP/1.1\r\nHost: a\r\n\r\n";
-            Box::pin(endlessly(stream, "", request))
+            Box::pin(flood(stream, "", request))
         },
     },
     Attack {
         name: "JSON nested 100,000 deep",
         connections: 8,
-        tactic: |stream| Box::pin(nested(stream)),
+        per_connection: |stream| Box::pin(nested(stream)),
     },
 ];
 
@@ -91,28 +87,28 @@ const LONG_BODY: &str = "POST /v3/kv/put HTTP/1.1\r\nHost: a\r\nContent-Type: ap
 const CHUNKED: &str = "POST /v3/kv/put HTTP/1.1\r\nHost: a\r\nContent-Type: application/json\r\nTransfer-Encoding: chunked\r\n\r\n";
 
 /// Reads until the server closes.
-pub(super) async fn listen(mut stream: TcpStream) -> io::Result<()> {
-    let mut heard = [0; 4096];
-    while stream.read(&mut heard).await? > 0 {}
+pub(super) async fn read_until_closed(mut stream: TcpStream) -> io::Result<()> {
+    let mut buffer = [0; 4096];
+    while stream.read(&mut buffer).await? > 0 {}
     Err(io::ErrorKind::ConnectionReset.into())
 }
 
 async fn noise(mut stream: TcpStream) -> io::Result<()> {
     let bytes: [u8; 512] = rand::random();
     stream.write_all(&bytes).await?;
-    let mut heard = [0; 4096];
-    stream.read(&mut heard).await.map(|_| ())
+    let mut buffer = [0; 4096];
+    stream.read(&mut buffer).await.map(|_| ())
 }
 
-async fn slowly(mut stream: TcpStream, first: &str, piece: &[u8]) -> io::Result<()> {
+async fn drip(mut stream: TcpStream, first: &str, piece: &[u8]) -> io::Result<()> {
     stream.write_all(first.as_bytes()).await?;
     loop {
-        sleep(SLOWNESS).await;
+        sleep(DRIP_INTERVAL).await;
         stream.write_all(piece).await?;
     }
 }
 
-async fn endlessly(mut stream: TcpStream, first: &str, piece: &[u8]) -> io::Result<()> {
+async fn flood(mut stream: TcpStream, first: &str, piece: &[u8]) -> io::Result<()> {
     stream.write_all(first.as_bytes()).await?;
     let pieces = piece.repeat((64 * 1024 / piece.len()).max(1));
     loop {
@@ -128,6 +124,6 @@ async fn nested(mut stream: TcpStream) -> io::Result<()> {
     );
     stream.write_all(head.as_bytes()).await?;
     stream.write_all(body.as_bytes()).await?;
-    let mut heard = [0; 4096];
-    stream.read(&mut heard).await.map(|_| ())
+    let mut buffer = [0; 4096];
+    stream.read(&mut buffer).await.map(|_| ())
 }

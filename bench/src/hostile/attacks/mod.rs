@@ -19,10 +19,10 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 /// Before the next connection after one that was refused or closed.
-const PAUSE: Duration = Duration::from_millis(5);
+const RECONNECT_DELAY: Duration = Duration::from_millis(5);
 
 /// What an attack does with one connection.
-type Tactic = fn(TcpStream) -> Pin<Box<dyn Future<Output = io::Result<()>> + Send>>;
+type AttackFn = fn(TcpStream) -> Pin<Box<dyn Future<Output = io::Result<()>> + Send>>;
 
 /// One kind of attack.
 #[derive(Clone, Copy)]
@@ -30,21 +30,21 @@ pub(super) struct Attack {
     pub(super) name: &'static str,
     /// Connections at a time.
     connections: usize,
-    tactic: Tactic,
+    per_connection: AttackFn,
 }
 
 /// What came of an attack.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Tally {
+pub(super) struct ConnectionCounts {
     /// Connections that were made.
-    pub(super) made: u64,
+    pub(super) opened: u64,
     /// Those that the server closed.
     pub(super) closed: u64,
 }
 
-impl AddAssign for Tally {
+impl AddAssign for ConnectionCounts {
     fn add_assign(&mut self, other: Self) {
-        self.made += other.made;
+        self.opened += other.opened;
         self.closed += other.closed;
     }
 }
@@ -56,40 +56,40 @@ pub(super) fn all() -> Vec<Attack> {
 
 impl Attack {
     /// Whether it is meant for the port where clients come by TLS.
-    pub(super) fn is_on_tls(self) -> bool {
+    pub(super) fn uses_tls(self) -> bool {
         tls::ATTACKS.iter().any(|attack| attack.name == self.name)
     }
 
     /// Attacks a server for some time.
-    pub(super) async fn rage(self, server: SocketAddr, time: Duration) -> Tally {
+    pub(super) async fn run(self, server: SocketAddr, time: Duration) -> ConnectionCounts {
         let end = Instant::now() + time;
         let mut tasks = JoinSet::new();
         for _ in 0..self.connections {
             tasks.spawn(self.repeat(server, end));
         }
-        let mut sum = Tally::default();
-        while let Some(one) = tasks.join_next().await {
-            sum += one.unwrap_or_default();
+        let mut sum = ConnectionCounts::default();
+        while let Some(result) = tasks.join_next().await {
+            sum += result.unwrap_or_default();
         }
         sum
     }
 
-    async fn repeat(self, server: SocketAddr, end: Instant) -> Tally {
-        let mut tally = Tally::default();
+    async fn repeat(self, server: SocketAddr, end: Instant) -> ConnectionCounts {
+        let mut counts = ConnectionCounts::default();
         while Instant::now() < end {
             let Ok(connected) = timeout_at(end, TcpStream::connect(server)).await else {
                 break;
             };
             if let Ok(stream) = connected {
-                tally.made += 1;
-                match timeout_at(end, (self.tactic)(stream)).await {
+                counts.opened += 1;
+                match timeout_at(end, (self.per_connection)(stream)).await {
                     Ok(Ok(())) => continue,
-                    Ok(Err(_)) => tally.closed += 1,
+                    Ok(Err(_)) => counts.closed += 1,
                     Err(_) => break,
                 }
             }
-            sleep_until(end.min(Instant::now() + PAUSE)).await;
+            sleep_until(end.min(Instant::now() + RECONNECT_DELAY)).await;
         }
-        tally
+        counts
     }
 }

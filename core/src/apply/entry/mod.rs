@@ -12,6 +12,7 @@ use quorate_proto::read::{LEVELS_MAX_OF_GO, ReadError, decode, decode_within};
 
 use super::ApplyError;
 use crate::checkpoint::bolt::KEY_BYTES_MAX;
+pub use crate::compat::apply_entry::*;
 use crate::error::RequestError;
 
 /// The longest name of a user or a role: names are keys in etcd's database, and its members end where one is longer.
@@ -26,7 +27,7 @@ pub fn read(entry: Bytes) -> Result<Option<pb::InternalRaftRequest>, ReadError> 
         return Ok(None);
     }
     match decode_within(LEVELS_MAX_OF_GO, entry.clone()) {
-        Err(_) if is_of_old_store(&entry) => Ok(None),
+        Err(_) if is_v2_cluster_metadata(&entry) => Ok(None),
         request => request.map(Some),
     }
 }
@@ -34,13 +35,13 @@ pub fn read(entry: Bytes) -> Result<Option<pb::InternalRaftRequest>, ReadError> 
 /// Reads as [`read`] does, and lends the request. It has room for one of every kind: to return it costs more than to read it.
 pub(crate) fn with_request<T>(
     entry: &Bytes,
-    take: impl FnOnce(&pb::InternalRaftRequest) -> T,
+    visit: impl FnOnce(&pb::InternalRaftRequest) -> T,
 ) -> Result<Option<T>, ReadError> {
     // The strict decoder rejects every v2 request, which leaves those to `read`.
     let mut request = pb::InternalRaftRequest::default();
     match request.merge(entry.clone()) {
-        Ok(()) => Ok(Some(take(&request))),
-        Err(_) => Ok(read(entry.clone())?.as_ref().map(take)),
+        Ok(()) => Ok(Some(visit(&request))),
+        Err(_) => Ok(read(entry.clone())?.as_ref().map(visit)),
     }
 }
 
@@ -48,10 +49,10 @@ pub(crate) fn with_request<T>(
 pub(crate) fn first_key(entry: &[u8]) -> Option<&[u8]> {
     const PUT: u32 = 4;
     const TXN: u32 = 6;
-    match first_bytes(entry)? {
-        (PUT, put) => Some(first_bytes(put)?.1),
-        (TXN, txn) => match first_bytes(txn)? {
-            (1, compare) => Some(first_bytes(compare)?.1),
+    match first_bytes_field(entry)? {
+        (PUT, put) => Some(first_bytes_field(put)?.1),
+        (TXN, txn) => match first_bytes_field(txn)? {
+            (1, compare) => Some(first_bytes_field(compare)?.1),
             _ => None,
         },
         _ => None,
@@ -59,7 +60,7 @@ pub(crate) fn first_key(entry: &[u8]) -> Option<&[u8]> {
 }
 
 /// The first field of a message that is no number, with its tag.
-fn first_bytes(mut message: &[u8]) -> Option<(u32, &[u8])> {
+fn first_bytes_field(mut message: &[u8]) -> Option<(u32, &[u8])> {
     loop {
         let (tag, kind) = decode_key(&mut message).ok()?;
         let number = decode_varint(&mut message).ok()?;
@@ -71,7 +72,7 @@ fn first_bytes(mut message: &[u8]) -> Option<(u32, &[u8])> {
 
 /// Of a request of etcd's v2 API what tells it apart.
 #[derive(Clone, PartialEq, Message)]
-struct OldRequest {
+struct V2Request {
     #[prost(string, tag = "2")]
     method: String,
     #[prost(string, tag = "3")]
@@ -82,34 +83,34 @@ struct OldRequest {
 /// expires v2 keys. Their empty path and value would otherwise decode as a v3 put of the empty key.
 fn is_v2_without_effect(entry: &[u8]) -> bool {
     const METHOD: u32 = 2;
-    matches!(first_bytes(entry), Some((METHOD, b"QGET" | b"SYNC")))
+    matches!(first_bytes_field(entry), Some((METHOD, b"QGET" | b"SYNC")))
 }
 
-fn is_of_old_store(entry: &[u8]) -> bool {
-    let Ok(OldRequest { method, path }) = OldRequest::decode(entry) else {
+fn is_v2_cluster_metadata(entry: &[u8]) -> bool {
+    let Ok(V2Request { method, path }) = V2Request::decode(entry) else {
         return false;
     };
-    let is_of_member = path.contains("/members/");
-    let ending = if is_of_member {
+    let is_member_path = path.contains("/members/");
+    let suffix = if is_member_path {
         "/attributes"
     } else {
         "/version"
     };
-    method == "PUT" && path.ends_with(ending)
+    method == "PUT" && path.ends_with(suffix)
 }
 
 /// Why this version cannot apply the request in a normal entry, if it cannot.
-pub fn obstacle(entry: &Bytes) -> Option<String> {
+pub fn unsupported_reason(entry: &Bytes) -> Option<String> {
     match read(entry.clone()) {
         Err(error) => Some(not_a_request(&error)),
         Ok(Some(request)) if has_plain_password(&request) => Some(PLAIN_PASSWORD.to_owned()),
-        Ok(Some(request)) if is_of_unknown_kind(&request) => Some(unknown_kind(&request)),
+        Ok(Some(request)) if is_unknown_kind(&request) => Some(unknown_kind(&request)),
         Ok(_) => None,
     }
 }
 
 /// The end of a member, in words for its operator.
-pub(crate) fn stuck(index: u64, reason: impl std::fmt::Display) -> ApplyError {
+pub(crate) fn apply_error(index: u64, reason: impl std::fmt::Display) -> ApplyError {
     ApplyError {
         index,
         reason: format!(
@@ -140,13 +141,13 @@ pub(super) fn unknown_kind(request: &pb::InternalRaftRequest) -> String {
 }
 
 /// Whether nothing is asked for that this version knows.
-fn is_of_unknown_kind(request: &pb::InternalRaftRequest) -> bool {
-    let nothing = pb::InternalRaftRequest {
+fn is_unknown_kind(request: &pb::InternalRaftRequest) -> bool {
+    let empty = pb::InternalRaftRequest {
         id: request.id,
         header: request.header.clone(),
         ..pb::InternalRaftRequest::default()
     };
-    *request == nothing
+    *request == empty
 }
 
 /// Refuses an entry that a member could not apply. It comes before the entry is proposed, and lets in less than
@@ -175,8 +176,8 @@ pub fn check(entry: &Bytes) -> Result<(), RequestError> {
 /// Whether applying the request would take entropy: a password must be hashed before it is proposed.
 pub(super) fn has_plain_password(request: &pb::InternalRaftRequest) -> bool {
     if let Some(add) = &request.auth_user_add {
-        let needs_none = add.options.is_some_and(|options| options.no_password);
-        return !needs_none && !add.password.is_empty() && add.hashed_password.is_empty();
+        let no_password = add.options.is_some_and(|options| options.no_password);
+        return !no_password && !add.password.is_empty() && add.hashed_password.is_empty();
     }
     request
         .auth_user_change_password

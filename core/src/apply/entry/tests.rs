@@ -5,14 +5,14 @@ use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::read::LEVELS_MAX;
 
 use super::*;
-use crate::apply::kv::{self, Answer};
+use crate::apply::kv::{self, ResponseMode};
 use crate::lease::Lessor;
 use crate::mvcc::Store;
 use crate::request;
 
 /// So deep may transactions stand in one another: entry, outermost transaction, innermost operation and its put take a
 /// level each, every nested transaction two.
-const DEEPEST: usize = (LEVELS_MAX as usize - 4) / 2;
+const TXN_DEPTH_MAX: usize = (LEVELS_MAX as usize - 4) / 2;
 
 fn put(key: &str) -> pb::RequestOp {
     let put = pb::PutRequest {
@@ -44,7 +44,7 @@ fn encoded(request: pb::InternalRaftRequest) -> Bytes {
     encode_entry(request).into()
 }
 
-fn of_txn(txn: pb::TxnRequest) -> Bytes {
+fn txn_entry(txn: pb::TxnRequest) -> Bytes {
     encoded(pb::InternalRaftRequest {
         txn: Some(txn),
         ..pb::InternalRaftRequest::default()
@@ -52,30 +52,35 @@ fn of_txn(txn: pb::TxnRequest) -> Bytes {
 }
 
 #[test]
-fn a_transaction_that_is_accepted_is_read_back_and_applied_however_deep() {
-    for depth in [0, 48, 49, 127, DEEPEST] {
-        let asked = nested(depth);
-        request::check_txn(&asked, depth + 1).expect("the allowance is just enough");
-        assert_eq!(request::txn_cost_bytes(&asked), 256 + 5);
-        let entry = of_txn(asked);
+fn accepted_txn_is_decoded_and_applied_at_any_depth() {
+    for depth in [0, 48, 49, 127, TXN_DEPTH_MAX] {
+        let proposed = nested(depth);
+        request::check_txn(&proposed, depth + 1).expect("the allowance is just enough");
+        assert_eq!(request::txn_cost_bytes(&proposed), 256 + 5);
+        let entry = txn_entry(proposed);
         check(&entry).expect("it may be proposed");
         let read = read(entry).expect("as was checked").expect("a request");
         let txn = read.txn.expect("it is one");
         let (mut store, mut lessor) = (Store::new(), Lessor::default());
-        let response = kv::txn(&mut store, &mut lessor, &txn, Answer::Wanted).expect("applied");
+        let response =
+            kv::txn(&mut store, &mut lessor, &txn, ResponseMode::Wanted).expect("applied");
         assert_eq!(store.get(b"deep").expect("it was put").value, "v");
         // What else is done with requests and answers on their way.
         assert_eq!(txn.clone(), txn);
         assert!(format!("{txn:?}").contains("deep"));
         assert_eq!(decode(response.encode_to_vec()), Ok(response));
     }
-    let too_deep = of_txn(nested(DEEPEST + 1));
+    let too_deep = txn_entry(nested(TXN_DEPTH_MAX + 1));
     assert_eq!(check(&too_deep), Err(RequestError::TooManyOps));
-    assert_eq!(obstacle(&too_deep), None, "etcd may have let it in");
+    assert_eq!(
+        unsupported_reason(&too_deep),
+        None,
+        "etcd may have let it in"
+    );
 }
 
 #[test]
-fn names_that_end_etcds_members_are_not_proposed() {
+fn names_too_long_for_etcd_are_rejected() {
     let user = |name: String| {
         let add = pb::AuthUserAddRequest {
             name,
@@ -97,12 +102,16 @@ fn names_that_end_etcds_members_are_not_proposed() {
         assert_eq!(check(&entry_of("n".repeat(NAME_BYTES_MAX))), Ok(()));
         let too_long = entry_of("n".repeat(NAME_BYTES_MAX + 1));
         assert_eq!(check(&too_long), Err(RequestError::NameTooLong));
-        assert_eq!(obstacle(&too_long), None, "it is applied where it is there");
+        assert_eq!(
+            unsupported_reason(&too_long),
+            None,
+            "it is applied where it is there"
+        );
     }
 }
 
 #[test]
-fn a_password_without_its_hash_is_neither_proposed_nor_applied() {
+fn plaintext_password_is_neither_proposed_nor_applied() {
     let add = pb::AuthUserAddRequest {
         name: "alice".into(),
         password: "secret".into(),
@@ -113,13 +122,13 @@ fn a_password_without_its_hash_is_neither_proposed_nor_applied() {
         ..pb::InternalRaftRequest::default()
     });
     assert!(check(&entry).is_err());
-    assert_eq!(obstacle(&entry).as_deref(), Some(PLAIN_PASSWORD));
+    assert_eq!(unsupported_reason(&entry).as_deref(), Some(PLAIN_PASSWORD));
 }
 
 #[test]
-fn of_the_old_store_only_what_etcd_wrote_about_itself_is_passed_over() {
-    let old = |method: &str, path: &str| {
-        let request = OldRequest {
+fn only_v2_puts_of_cluster_metadata_are_skipped() {
+    let v2_entry = |method: &str, path: &str| {
+        let request = V2Request {
             method: method.into(),
             path: path.into(),
         };
@@ -127,16 +136,16 @@ fn of_the_old_store_only_what_etcd_wrote_about_itself_is_passed_over() {
         Bytes::from([&b"\x08\x4d"[..], &request.encode_to_vec()].concat())
     };
     for path in ["/0/members/8e9e05c52164694d/attributes", "/0/version"] {
-        assert_eq!(read(old("PUT", path)), Ok(None), "{path}");
-        assert!(read(old("DELETE", path)).is_err(), "{path}");
+        assert_eq!(read(v2_entry("PUT", path)), Ok(None), "{path}");
+        assert!(read(v2_entry("DELETE", path)).is_err(), "{path}");
     }
     for path in ["/1/foo", "/0/members/1/version", "/1/attributes"] {
-        assert!(read(old("PUT", path)).is_err(), "{path}");
+        assert!(read(v2_entry("PUT", path)).is_err(), "{path}");
     }
 }
 
 #[test]
-fn the_first_key_is_that_of_a_put_or_of_a_compare() {
+fn first_key_finds_the_put_or_compare_key() {
     let put = pb::InternalRaftRequest {
         id: 7,
         put: Some(pb::PutRequest {

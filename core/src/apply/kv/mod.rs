@@ -4,6 +4,8 @@
 //! before the first write. Only the member whose client waits needs the answer; [`Answer::Unwanted`] lets the
 //! others skip what would be read for it, never what is checked.
 
+pub use crate::compat::apply_kv::*;
+
 #[cfg(test)]
 mod tests;
 
@@ -21,7 +23,7 @@ use crate::types::{LeaseId, Revision};
 
 /// Whether anybody here waits for the answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum ResponseMode {
     /// A client of this member waits.
     Wanted,
     /// The answer is dropped: it may lack keys that were only to be shown.
@@ -36,7 +38,7 @@ pub fn put(
 ) -> Result<pb::PutResponse, RequestError> {
     let previous = check_put(store, lessor, request)?;
     let mut txn = store.begin();
-    let response = put_in(&mut txn, lessor, request, previous);
+    let response = put_in_txn(&mut txn, lessor, request, previous);
     txn.end();
     Ok(response)
 }
@@ -46,10 +48,10 @@ pub fn delete_range(
     store: &mut Store,
     lessor: &mut Lessor,
     request: &pb::DeleteRangeRequest,
-    answer: Answer,
+    response_mode: ResponseMode,
 ) -> Result<pb::DeleteRangeResponse, RequestError> {
     let mut txn = store.begin();
-    let response = delete_range_in(&mut txn, lessor, request, answer)?;
+    let response = delete_range_in_txn(&mut txn, lessor, request, response_mode)?;
     txn.end();
     Ok(response)
 }
@@ -60,19 +62,19 @@ pub fn txn(
     store: &mut Store,
     lessor: &mut Lessor,
     request: &pb::TxnRequest,
-    answer: Answer,
+    response_mode: ResponseMode,
 ) -> Result<pb::TxnResponse, RequestError> {
-    let mut path = choose(store, request);
+    let mut branch = choose_branch(store, request);
     let is_range = |operation: &Operation| matches!(operation, Operation::Range(_));
-    if answer == Answer::Unwanted
-        && path.operations.iter().any(is_range)
+    if response_mode == ResponseMode::Unwanted
+        && branch.operations.iter().any(is_range)
         && museum::strikes(Bug::RangesCheckedByOneMember)
     {
-        path.operations.retain(|operation| !is_range(operation));
+        branch.operations.retain(|operation| !is_range(operation));
     }
-    check_path(store, lessor, &path)?;
+    check_branch(store, lessor, &branch)?;
     let mut txn = store.begin();
-    let mut response = run(&mut txn, lessor, &path, answer)?;
+    let mut response = execute(&mut txn, lessor, &branch, response_mode)?;
     let revision = txn.end();
     response.header = Some(header(revision));
     Ok(response)
@@ -128,7 +130,7 @@ fn check_put(
     Ok(previous)
 }
 
-fn put_in(
+fn put_in_txn(
     txn: &mut WriteTxn<'_>,
     lessor: &mut Lessor,
     request: &pb::PutRequest,
@@ -162,14 +164,14 @@ fn put_in(
     }
 }
 
-fn delete_range_in(
+fn delete_range_in_txn(
     txn: &mut WriteTxn<'_>,
     lessor: &mut Lessor,
     request: &pb::DeleteRangeRequest,
-    answer: Answer,
+    response_mode: ResponseMode,
 ) -> Result<pb::DeleteRangeResponse, RequestError> {
     let mut prev_kvs = Vec::new();
-    if request.prev_kv && answer == Answer::Wanted {
+    if request.prev_kv && response_mode == ResponseMode::Wanted {
         let range = pb::RangeRequest {
             key: request.key.clone(),
             range_end: request.range_end.clone(),
@@ -189,7 +191,7 @@ fn delete_range_in(
 
 /// The operations of a transaction that its compares have chosen.
 #[derive(Debug)]
-struct Path<'a> {
+struct Branch<'a> {
     succeeded: bool,
     operations: Vec<Operation<'a>>,
 }
@@ -199,10 +201,10 @@ enum Operation<'a> {
     Range(&'a pb::RangeRequest),
     Put(&'a pb::PutRequest),
     DeleteRange(&'a pb::DeleteRangeRequest),
-    Txn(Path<'a>),
+    Txn(Branch<'a>),
 }
 
-fn choose<'a>(store: &Store, request: &'a pb::TxnRequest) -> Path<'a> {
+fn choose_branch<'a>(store: &Store, request: &'a pb::TxnRequest) -> Branch<'a> {
     let succeeded = store.all_hold(&request.compare);
     let list = if succeeded {
         &request.success
@@ -217,57 +219,60 @@ fn choose<'a>(store: &Store, request: &'a pb::TxnRequest) -> Path<'a> {
         Request::RequestRange(range) => Operation::Range(range),
         Request::RequestPut(put) => Operation::Put(put),
         Request::RequestDeleteRange(delete) => Operation::DeleteRange(delete),
-        Request::RequestTxn(txn) => Operation::Txn(choose(store, txn)),
+        Request::RequestTxn(txn) => Operation::Txn(choose_branch(store, txn)),
     });
-    Path {
+    Branch {
         succeeded,
         operations: operations.collect(),
     }
 }
 
-fn check_path(store: &Store, lessor: &Lessor, path: &Path<'_>) -> Result<(), RequestError> {
-    for operation in &path.operations {
+fn check_branch(store: &Store, lessor: &Lessor, branch: &Branch<'_>) -> Result<(), RequestError> {
+    for operation in &branch.operations {
         match operation {
             Operation::Range(range) => store.check_txn_range(range)?,
             Operation::Put(put) => drop(check_put(store, lessor, put)?),
             Operation::DeleteRange(_) => {}
-            Operation::Txn(path) => check_path(store, lessor, path)?,
+            Operation::Txn(branch) => check_branch(store, lessor, branch)?,
         }
     }
     Ok(())
 }
 
-fn run(
+fn execute(
     txn: &mut WriteTxn<'_>,
     lessor: &mut Lessor,
-    path: &Path<'_>,
-    answer: Answer,
+    branch: &Branch<'_>,
+    response_mode: ResponseMode,
 ) -> Result<pb::TxnResponse, RequestError> {
-    let mut responses = Vec::with_capacity(path.operations.len());
-    for operation in &path.operations {
-        let response = match operation {
-            Operation::Range(_) if answer == Answer::Unwanted => {
-                let header = Some(header(txn.revision()));
-                Response::ResponseRange(pb::RangeResponse {
-                    header,
-                    ..pb::RangeResponse::default()
-                })
-            }
-            Operation::Range(range) => Response::ResponseRange(txn.range(range)?),
-            Operation::Put(put) => {
-                let needs_previous = put.ignore_value || put.ignore_lease || put.prev_kv;
-                let previous = if needs_previous {
-                    txn.get(&put.key)
-                } else {
-                    None
-                };
-                Response::ResponsePut(put_in(txn, lessor, put, previous))
-            }
-            Operation::DeleteRange(delete) => {
-                Response::ResponseDeleteRange(delete_range_in(txn, lessor, delete, answer)?)
-            }
-            Operation::Txn(path) => Response::ResponseTxn(run(txn, lessor, path, answer)?),
-        };
+    let mut responses = Vec::with_capacity(branch.operations.len());
+    for operation in &branch.operations {
+        let response =
+            match operation {
+                Operation::Range(_) if response_mode == ResponseMode::Unwanted => {
+                    let header = Some(header(txn.revision()));
+                    Response::ResponseRange(pb::RangeResponse {
+                        header,
+                        ..pb::RangeResponse::default()
+                    })
+                }
+                Operation::Range(range) => Response::ResponseRange(txn.range(range)?),
+                Operation::Put(put) => {
+                    let needs_previous = put.ignore_value || put.ignore_lease || put.prev_kv;
+                    let previous = if needs_previous {
+                        txn.get(&put.key)
+                    } else {
+                        None
+                    };
+                    Response::ResponsePut(put_in_txn(txn, lessor, put, previous))
+                }
+                Operation::DeleteRange(delete) => Response::ResponseDeleteRange(
+                    delete_range_in_txn(txn, lessor, delete, response_mode)?,
+                ),
+                Operation::Txn(branch) => {
+                    Response::ResponseTxn(execute(txn, lessor, branch, response_mode)?)
+                }
+            };
         responses.push(pb::ResponseOp {
             response: Some(response),
         });
@@ -275,7 +280,7 @@ fn run(
     // The headers of nested answers stay zero; the outer one gets its revision at the end.
     Ok(pb::TxnResponse {
         header: Some(header(Revision(0))),
-        succeeded: path.succeeded,
+        succeeded: branch.succeeded,
         responses,
     })
 }

@@ -40,12 +40,22 @@ impl State {
             range_end: range_end.to_owned().into(),
             prev_kv: true,
         };
-        delete_range(&mut self.store, &mut self.lessor, &request, Answer::Wanted)
-            .expect("deletions are not refused")
+        delete_range(
+            &mut self.store,
+            &mut self.lessor,
+            &request,
+            ResponseMode::Wanted,
+        )
+        .expect("deletions are not refused")
     }
 
     fn txn(&mut self, request: &pb::TxnRequest) -> Result<pb::TxnResponse, RequestError> {
-        txn(&mut self.store, &mut self.lessor, request, Answer::Wanted)
+        txn(
+            &mut self.store,
+            &mut self.lessor,
+            request,
+            ResponseMode::Wanted,
+        )
     }
 
     fn value(&self, key: &str) -> Option<String> {
@@ -122,7 +132,7 @@ fn header_revision(header: &Option<pb::ResponseHeader>) -> i64 {
 }
 
 #[test]
-fn unknown_lease_is_found_before_missing_key() {
+fn lease_not_found_takes_precedence_over_key_not_found() {
     let mut state = State::default();
     let put = pb::PutRequest {
         ignore_value: true,
@@ -137,7 +147,7 @@ fn unknown_lease_is_found_before_missing_key() {
 }
 
 #[test]
-fn ignored_parts_are_kept_and_the_version_rises() {
+fn ignore_flags_keep_value_or_lease_and_increment_version() {
     let mut state = State::with_lease(7);
     state
         .put(put_request("k", "v", 7))
@@ -170,7 +180,7 @@ fn ignored_parts_are_kept_and_the_version_rises() {
 }
 
 #[test]
-fn leases_follow_their_keys() {
+fn put_and_delete_update_lease_attachments() {
     let mut state = State::with_lease(7);
     state.grant(8);
     state
@@ -191,7 +201,7 @@ fn leases_follow_their_keys() {
 }
 
 #[test]
-fn ended_lease_deletes_its_keys_in_byte_order_and_one_revision() {
+fn revoked_lease_deletes_its_keys_in_byte_order_in_one_revision() {
     let mut state = State::with_lease(7);
     for key in ["b", "c", "a"] {
         state
@@ -218,7 +228,7 @@ fn ended_lease_deletes_its_keys_in_byte_order_and_one_revision() {
 }
 
 #[test]
-fn deleting_nothing_is_no_revision() {
+fn empty_delete_creates_no_revision() {
     let mut state = State::default();
     let response = state.delete("a", "z");
     assert_eq!(
@@ -235,7 +245,7 @@ fn deleting_nothing_is_no_revision() {
 }
 
 #[test]
-fn operations_see_those_before_them_and_headers_say_when() {
+fn txn_operations_see_earlier_writes_and_report_their_revision() {
     let mut state = State::default();
     state.put(put_request("old", "", 0)).expect("fine");
     let inner = success(vec![op_put("c", "3")]);
@@ -250,7 +260,7 @@ fn operations_see_those_before_them_and_headers_say_when() {
     ]);
     let response = state.txn(&request).expect("nothing to refuse");
     assert_eq!(header_revision(&response.header), 3);
-    let seen: Vec<_> = response
+    let results: Vec<_> = response
         .responses
         .iter()
         .map(|response| {
@@ -267,7 +277,7 @@ fn operations_see_those_before_them_and_headers_say_when() {
         })
         .collect();
     assert_eq!(
-        seen,
+        results,
         [(2, 0), (2, 0), (3, 0), (3, 1), (3, 0), (0, 1), (3, 1)]
     );
     let subs: Vec<_> = state
@@ -281,7 +291,7 @@ fn operations_see_those_before_them_and_headers_say_when() {
 }
 
 #[test]
-fn checks_see_the_state_before_and_refuse_all_or_nothing() {
+fn txn_checks_use_the_initial_state_and_fail_atomically() {
     let mut state = State::default();
     let keep_value = pb::PutRequest {
         ignore_value: true,
@@ -308,7 +318,7 @@ fn checks_see_the_state_before_and_refuse_all_or_nothing() {
 }
 
 #[test]
-fn only_the_chosen_path_is_checked() {
+fn only_the_chosen_branch_is_checked() {
     let mut state = State::default();
     let request = pb::TxnRequest {
         success: vec![op_put("k", "1")],
@@ -324,7 +334,7 @@ fn only_the_chosen_path_is_checked() {
 }
 
 #[test]
-fn nested_compares_are_about_the_state_before() {
+fn nested_compares_use_the_initial_state() {
     let mut state = State::default();
     let inner = pb::TxnRequest {
         compare: vec![compare(
@@ -349,7 +359,7 @@ fn nested_compares_are_about_the_state_before() {
 }
 
 #[test]
-fn compares_follow_etcds_table() {
+fn compares_match_etcd() {
     let mut state = State::with_lease(7);
     state
         .put(put_request("k", "b", 7))
@@ -429,7 +439,7 @@ fn compares_follow_etcds_table() {
 }
 
 #[test]
-fn key_deleted_and_put_in_one_txn_lives_on() {
+fn key_deleted_and_put_in_one_txn_survives_compaction() {
     let mut state = State::default();
     state.put(put_request("k", "1", 0)).expect("fine");
     state
@@ -443,7 +453,7 @@ fn key_deleted_and_put_in_one_txn_lives_on() {
 }
 
 #[test]
-fn value_kept_of_a_key_that_the_txn_deleted_is_empty() {
+fn ignore_value_after_delete_in_one_txn_stores_an_empty_value() {
     let mut state = State::default();
     state.put(put_request("k", "1", 0)).expect("fine");
     let keep_value = pb::PutRequest {
@@ -460,7 +470,7 @@ fn value_kept_of_a_key_that_the_txn_deleted_is_empty() {
 }
 
 #[test]
-fn unwanted_answers_change_the_same() {
+fn response_mode_does_not_affect_the_state() {
     let requests = [
         success(vec![op_put("a", "1"), op_get("a", 0), op_delete("b", b"")]),
         success(vec![op_get("a", 7), op_put("c", "1")]),
@@ -468,12 +478,17 @@ fn unwanted_answers_change_the_same() {
     ];
     let (mut one, mut other) = (State::default(), State::default());
     for request in &requests {
-        let wanted = txn(&mut one.store, &mut one.lessor, request, Answer::Wanted);
+        let wanted = txn(
+            &mut one.store,
+            &mut one.lessor,
+            request,
+            ResponseMode::Wanted,
+        );
         let unwanted = txn(
             &mut other.store,
             &mut other.lessor,
             request,
-            Answer::Unwanted,
+            ResponseMode::Unwanted,
         );
         assert_eq!(wanted.map(|_| ()), unwanted.map(|_| ()));
         assert_eq!(
@@ -485,7 +500,7 @@ fn unwanted_answers_change_the_same() {
 }
 
 #[test]
-fn compaction_answers_the_current_revision() {
+fn compaction_returns_the_current_revision() {
     let mut state = State::default();
     state.put(put_request("k", "1", 0)).expect("fine");
     state.put(put_request("k", "2", 0)).expect("fine");

@@ -4,18 +4,18 @@ use quorate_proto::authpb::{Role, User};
 
 use super::*;
 
-fn refused(auth: &mut Auth, request: &pb::InternalRaftRequest, error: RequestError) {
+fn assert_rejected(auth: &mut Auth, request: &pb::InternalRaftRequest, error: RequestError) {
     let before = auth.export();
     assert_eq!(apply(auth, request), Err(error), "{request:?}");
     assert_eq!(auth.export(), before, "a refused request changes nothing");
 }
 
 #[test]
-fn enabling_needs_root_with_its_role_and_is_done_once() {
+fn enable_requires_root_user_and_role_and_is_idempotent() {
     let mut auth = Auth::default();
-    refused(&mut auth, &enable(), RequestError::RootUserNotExist);
+    assert_rejected(&mut auth, &enable(), RequestError::RootUserNotExist);
     apply_all(&mut auth, &[add_user("root")]);
-    refused(&mut auth, &enable(), RequestError::RootRoleNotExist);
+    assert_rejected(&mut auth, &enable(), RequestError::RootRoleNotExist);
     // The role itself need not exist.
     apply_all(&mut auth, &[grant_role("root", "root"), enable(), enable()]);
     assert_eq!(
@@ -38,20 +38,20 @@ fn disabling_counts_as_a_change_only_when_auth_is_on() {
 }
 
 #[test]
-fn root_cannot_be_taken_away_while_auth_is_on() {
+fn root_cannot_be_removed_while_auth_is_enabled() {
     let mut auth = enabled();
     apply_all(&mut auth, &[add_role("root")]);
-    refused(
+    assert_rejected(
         &mut auth,
         &delete_user("root"),
         RequestError::InvalidAuthMgmt,
     );
-    refused(
+    assert_rejected(
         &mut auth,
         &delete_role("root"),
         RequestError::InvalidAuthMgmt,
     );
-    refused(
+    assert_rejected(
         &mut auth,
         &revoke_role("root", "root"),
         RequestError::InvalidAuthMgmt,
@@ -63,17 +63,17 @@ fn root_cannot_be_taken_away_while_auth_is_on() {
 }
 
 #[test]
-fn users_are_refused_as_etcd_refuses_them() {
+fn user_errors_match_etcd() {
     let mut auth = Auth::default();
-    refused(&mut auth, &add_user(""), RequestError::UserEmpty);
+    assert_rejected(&mut auth, &add_user(""), RequestError::UserEmpty);
     apply_all(&mut auth, &[add_user("alice")]);
-    refused(
+    assert_rejected(
         &mut auth,
         &add_user("alice"),
         RequestError::UserAlreadyExist,
     );
-    refused(&mut auth, &delete_user("bob"), RequestError::UserNotFound);
-    refused(
+    assert_rejected(&mut auth, &delete_user("bob"), RequestError::UserNotFound);
+    assert_rejected(
         &mut auth,
         &change_password("bob", HASH),
         RequestError::UserNotFound,
@@ -81,23 +81,23 @@ fn users_are_refused_as_etcd_refuses_them() {
     let not_base64 = RequestError::Other(
         "auth: authentication failed, password was given for no password user".into(),
     );
-    refused(&mut auth, &change_password("alice", "?"), not_base64);
-    refused(
+    assert_rejected(&mut auth, &change_password("alice", "?"), not_base64);
+    assert_rejected(
         &mut auth,
         &grant_role("bob", "writer"),
         RequestError::UserNotFound,
     );
-    refused(
+    assert_rejected(
         &mut auth,
         &grant_role("alice", "writer"),
         RequestError::RoleNotFound,
     );
-    refused(
+    assert_rejected(
         &mut auth,
         &revoke_role("bob", "writer"),
         RequestError::UserNotFound,
     );
-    refused(
+    assert_rejected(
         &mut auth,
         &revoke_role("alice", "writer"),
         RequestError::RoleNotGranted,
@@ -105,31 +105,31 @@ fn users_are_refused_as_etcd_refuses_them() {
 }
 
 #[test]
-fn roles_are_refused_as_etcd_refuses_them() {
+fn role_errors_match_etcd() {
     let mut auth = Auth::default();
-    refused(&mut auth, &add_role(""), RequestError::RoleEmpty);
+    assert_rejected(&mut auth, &add_role(""), RequestError::RoleEmpty);
     apply_all(&mut auth, &[add_role("writer")]);
-    refused(
+    assert_rejected(
         &mut auth,
         &add_role("writer"),
         RequestError::RoleAlreadyExist,
     );
-    refused(
+    assert_rejected(
         &mut auth,
         &delete_role("reader"),
         RequestError::RoleNotFound,
     );
-    refused(
+    assert_rejected(
         &mut auth,
         &grant("reader", Type::Read, b"a", b""),
         RequestError::RoleNotFound,
     );
-    refused(
+    assert_rejected(
         &mut auth,
         &revoke("reader", b"a", b""),
         RequestError::RoleNotFound,
     );
-    refused(
+    assert_rejected(
         &mut auth,
         &revoke("writer", b"a", b""),
         RequestError::PermissionNotGranted,
@@ -141,7 +141,7 @@ fn roles_are_refused_as_etcd_refuses_them() {
         (b"b", b"b"),
     ] {
         let request = grant("writer", Type::Read, key, range_end);
-        refused(&mut auth, &request, RequestError::InvalidAuthMgmt);
+        assert_rejected(&mut auth, &request, RequestError::InvalidAuthMgmt);
     }
     let without = pb::InternalRaftRequest {
         auth_role_grant_permission: Some(pb::AuthRoleGrantPermissionRequest {
@@ -150,11 +150,11 @@ fn roles_are_refused_as_etcd_refuses_them() {
         }),
         ..empty()
     };
-    refused(&mut auth, &without, RequestError::PermissionNotGiven);
+    assert_rejected(&mut auth, &without, RequestError::PermissionNotGiven);
 }
 
 #[test]
-fn the_image_holds_what_etcds_would() {
+fn exported_records_match_etcd() {
     let mut auth = Auth::default();
     let requests = [
         add_user("bob"),
@@ -194,7 +194,7 @@ fn the_image_holds_what_etcds_would() {
 }
 
 #[test]
-fn a_deleted_role_leaves_all_users() {
+fn deleting_a_role_removes_it_from_all_users() {
     let mut auth = Auth::default();
     let requests = [
         add_role("reader"),
@@ -210,7 +210,7 @@ fn a_deleted_role_leaves_all_users() {
 }
 
 #[test]
-fn the_first_permission_of_a_key_alone_is_replaced() {
+fn grant_updates_only_the_first_permission_of_a_key() {
     let mut auth = Auth::default();
     let requests = [
         add_role("reader"),
@@ -231,7 +231,7 @@ fn the_first_permission_of_a_key_alone_is_replaced() {
 }
 
 #[test]
-fn a_permission_that_would_outlast_a_smaller_one_is_seen() {
+fn grant_that_leaves_a_stale_permission_is_detected() {
     let mut auth = Auth::default();
     let requests = [
         add_role("editor"),
@@ -239,25 +239,25 @@ fn a_permission_that_would_outlast_a_smaller_one_is_seen() {
         grant("editor", Type::Readwrite, b"a", b"c"),
     ];
     apply_all(&mut auth, &requests);
-    let outlasts = |role, kind, end| {
+    let leaves_stale = |role, kind, end| {
         let granted = permission(kind, b"a", end);
-        auth.rules().outlasts(role, &granted)
+        auth.rules().grant_leaves_stale_permission(role, &granted)
     };
-    assert!(outlasts("editor", Type::Read, b"c"));
+    assert!(leaves_stale("editor", Type::Read, b"c"));
     assert!(
-        !outlasts("editor", Type::Read, b"b"),
+        !leaves_stale("editor", Type::Read, b"b"),
         "etcd finds the first"
     );
     assert!(
-        !outlasts("editor", Type::Readwrite, b"c"),
+        !leaves_stale("editor", Type::Readwrite, b"c"),
         "it stays as it is"
     );
-    assert!(!outlasts("editor", Type::Read, b"d"), "it is new");
-    assert!(!outlasts("nobody", Type::Read, b"c"));
+    assert!(!leaves_stale("editor", Type::Read, b"d"), "it is new");
+    assert!(!leaves_stale("nobody", Type::Read, b"c"));
 }
 
 #[test]
-fn users_without_password_keep_having_none() {
+fn password_change_leaves_passwordless_user_without_password() {
     let mut auth = Auth::default();
     apply_all(
         &mut auth,
@@ -270,7 +270,7 @@ fn users_without_password_keep_having_none() {
 }
 
 #[test]
-fn the_role_root_shows_that_it_allows_everything() {
+fn root_role_reports_access_to_all_keys() {
     let mut auth = enabled();
     apply_all(&mut auth, &[add_role("root")]);
     let get = pb::InternalRaftRequest {
@@ -286,7 +286,7 @@ fn the_role_root_shows_that_it_allows_everything() {
 }
 
 /// What base64.StdEncoding of Go 1.26 makes of these.
-const AS_GO_READS_BASE64: &[(&str, Option<&str>)] = &[
+const GO_BASE64_RESULTS: &[(&str, Option<&str>)] = &[
     ("", Some("")),
     ("aGFzaA==", Some("hash")),
     ("aGFz\naA==", Some("hash")),
@@ -309,8 +309,8 @@ const AS_GO_READS_BASE64: &[(&str, Option<&str>)] = &[
 ];
 
 #[test]
-fn a_hashed_password_is_taken_wherever_go_takes_it() {
-    for &(base64, hash) in AS_GO_READS_BASE64 {
+fn password_hash_decoding_matches_go() {
+    for &(base64, hash) in GO_BASE64_RESULTS {
         let mut auth = Auth::default();
         apply_all(&mut auth, &[add_user("alice")]);
         let before = auth.rules().revision();
@@ -336,7 +336,7 @@ fn a_hashed_password_is_taken_wherever_go_takes_it() {
 }
 
 #[test]
-fn a_granted_permission_keeps_no_slice_of_its_entry() {
+fn granted_permission_does_not_retain_the_entry_buffer() {
     let mut auth = enabled();
     let request = grant("reader", Type::Read, b"from", b"to");
     apply_all(&mut auth, &[add_role("reader")]);

@@ -172,7 +172,7 @@ fn apply_all(auth: &mut Auth, requests: &[pb::InternalRaftRequest]) {
     }
 }
 
-fn who(auth: &Auth, user: &str) -> Identity {
+fn identity_of(auth: &Auth, user: &str) -> Identity {
     Identity {
         user: user.into(),
         revision: auth.rules().revision(),
@@ -190,7 +190,7 @@ fn enabled() -> Auth {
 }
 
 #[test]
-fn logins_are_good_until_the_user_changes_or_auth_is_off() {
+fn tokens_are_invalidated_by_user_changes_and_by_disabling_auth() {
     let mut auth = enabled();
     apply_all(
         &mut auth,
@@ -207,22 +207,22 @@ fn logins_are_good_until_the_user_changes_or_auth_is_off() {
         disable(),
     ];
     apply_all(&mut auth, &changes);
-    let voided = TokenChange::UserChanged("alice".into());
+    let invalidated = TokenChange::UserChanged("alice".into());
     assert_eq!(
         auth.take_token_changes(),
-        [voided.clone(), voided, TokenChange::AllVoid]
+        [invalidated.clone(), invalidated, TokenChange::AllVoid]
     );
 }
 
 #[test]
-fn a_login_without_a_random_part_makes_no_token_that_could_be_guessed() {
+fn login_without_random_part_registers_no_token() {
     let mut auth = enabled();
     apply_all(&mut auth, &[login("root", "")]);
     assert_eq!(auth.take_token_changes(), []);
 }
 
 #[test]
-fn logins_are_refused_to_strangers_to_users_without_password_and_while_auth_is_off() {
+fn login_fails_for_unknown_or_passwordless_user_or_disabled_auth() {
     let mut auth = Auth::default();
     assert_eq!(
         apply(&mut auth, &login("root", "x")),
@@ -251,7 +251,7 @@ fn readers_see_a_change_as_soon_as_it_is_applied() {
 }
 
 #[test]
-fn readers_go_on_while_a_snapshot_brings_other_users() {
+fn snapshot_updates_views_but_not_rules_already_in_use() {
     let mut auth = enabled();
     let view = auth.view();
     let before = view.rules();

@@ -131,7 +131,7 @@ impl Model {
                 if !exists {
                     return Err(RequestError::RoleNotFound);
                 }
-                if roles.iter().any(|known| known == role) {
+                if roles.iter().any(|existing| existing == role) {
                     return Ok(false);
                 }
                 roles.push(role.into());
@@ -141,7 +141,7 @@ impl Model {
             }
             Step::RevokeRole(user, role) => {
                 let roles = self.roles_of(user)?;
-                let at = roles.iter().position(|known| known == role);
+                let at = roles.iter().position(|existing| existing == role);
                 roles.remove(at.ok_or(RequestError::RoleNotGranted)?);
             }
             Step::AddRole(role) if self.roles.contains_key(role) => {
@@ -151,7 +151,7 @@ impl Model {
             Step::DeleteRole(role) => {
                 self.roles.remove(role).ok_or(RequestError::RoleNotFound)?;
                 for roles in self.users.values_mut() {
-                    roles.retain(|known| known != role);
+                    roles.retain(|existing| existing != role);
                 }
             }
             Step::Grant(role, kind, key, end) => {
@@ -160,13 +160,13 @@ impl Model {
                 }
                 let grants = self.grants_of(role)?;
                 // Which of several grants of one key is first is etcd's quirk, tested by itself.
-                grants.retain(|(_, known, known_end)| known != key || known_end != end);
+                grants.retain(|(_, existing, existing_end)| existing != key || existing_end != end);
                 grants.push((kind, key.into(), end.into()));
             }
             Step::Revoke(role, key, end) => {
                 let grants = self.grants_of(role)?;
                 let before = grants.len();
-                grants.retain(|(_, known, known_end)| known != key || known_end != end);
+                grants.retain(|(_, existing, existing_end)| existing != key || existing_end != end);
                 if grants.len() == before {
                     return Err(RequestError::PermissionNotGranted);
                 }
@@ -176,7 +176,7 @@ impl Model {
         Ok(true)
     }
 
-    fn may(&self, user: &str, key: &[u8], access: Access) -> bool {
+    fn permits_key(&self, user: &str, key: &[u8], access: Access) -> bool {
         let fits = |kind: Type| match access {
             Access::Read => kind != Type::Write,
             Access::Write => kind != Type::Read,
@@ -201,7 +201,7 @@ impl Model {
     }
 
     /// A range is covered if its first key is, and every key at which some permission could end.
-    fn may_all(&self, user: &str, key: &[u8], end: &[u8], access: Access) -> bool {
+    fn permits_range(&self, user: &str, key: &[u8], end: &[u8], access: Access) -> bool {
         let is_open = end == b"\0";
         let inside = |at: &[u8]| at > key && (is_open || at < end);
         let grants = self.roles.values().flatten();
@@ -209,10 +209,10 @@ impl Model {
             b"" => [&first[..], b"\0"].concat(),
             _ => end.clone(),
         });
-        self.may(user, key, access)
+        self.permits_key(user, key, access)
             && ends
                 .filter(|at| inside(at))
-                .all(|at| self.may(user, &at, access))
+                .all(|at| self.permits_key(user, &at, access))
     }
 }
 
@@ -224,33 +224,33 @@ fn is_ambiguous(model: &Model, step: &Step) -> bool {
     let grants = model.roles.get(*role).into_iter().flatten();
     grants
         .into_iter()
-        .any(|(_, known, known_end)| known == key && known_end != end)
+        .any(|(_, existing, existing_end)| existing == key && existing_end != end)
 }
 
 proptest! {
     #![proptest_config(ProptestConfig { cases: 256, ..ProptestConfig::default() })]
 
     #[test]
-    fn auth_decides_as_the_model_does(steps in prop::collection::vec(step(), 1..60)) {
+    fn auth_matches_the_model(steps in prop::collection::vec(step(), 1..60)) {
         let (mut auth, mut model) = (Auth::default(), Model::default());
         for step in steps.iter().filter(|step| !matches!(step, Step::Restart)) {
             if is_ambiguous(&model, step) {
                 continue;
             }
             let expected = model.apply(step);
-            let answer = apply(&mut auth, &step.request()).map(|_| ());
-            prop_assert_eq!(answer, expected, "{:?}", step);
+            let result = apply(&mut auth, &step.request()).map(|_| ());
+            prop_assert_eq!(result, expected, "{:?}", step);
             prop_assert_eq!(auth.rules().revision(), 1 + model.changes);
             prop_assert_eq!(auth.rules().is_enabled(), model.enabled);
         }
         for (user, access) in USERS.iter().flat_map(|user| [(user, Access::Read), (user, Access::Write)]) {
             for (key, end) in KEYS.iter().flat_map(|key| ENDS.iter().map(move |end| (*key, *end))) {
                 let expected = !model.enabled || if end.is_empty() || (end <= key && end != b"\0") {
-                    model.may(user, key, access)
+                    model.permits_key(user, key, access)
                 } else {
-                    model.may_all(user, key, end, access)
+                    model.permits_range(user, key, end, access)
                 };
-                let permitted = auth.rules().permit(&who(&auth, user), key, end, access).is_ok();
+                let permitted = auth.rules().permit(&identity_of(&auth, user), key, end, access).is_ok();
                 prop_assert_eq!(permitted, expected, "{} {:?} {:?} {:?}", user, access, key, end);
             }
         }
@@ -258,7 +258,7 @@ proptest! {
 
     /// Two members, one of which is restarted from its image at any time, hold the same at every entry.
     #[test]
-    fn a_member_restored_from_its_image_goes_on_like_the_others(steps in prop::collection::vec(step(), 1..60)) {
+    fn restored_auth_store_matches_one_that_never_restarted(steps in prop::collection::vec(step(), 1..60)) {
         let (mut steady, mut restarted) = (Auth::default(), Auth::default());
         for step in &steps {
             if matches!(step, Step::Restart) {

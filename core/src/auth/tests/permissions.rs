@@ -10,7 +10,7 @@ use crate::lease::Lessor;
 use crate::types::{LeaseId, Time};
 
 /// Auth with alice, who reads [a, c) and [c, d), writes k, and has a lease in common with root: 1 holds k, 2 holds x.
-fn world() -> (Auth, Lessor) {
+fn fixture() -> (Auth, Lessor) {
     let mut auth = enabled();
     let requests = [
         add_role("reader"),
@@ -33,9 +33,9 @@ fn world() -> (Auth, Lessor) {
     (auth, lessor)
 }
 
-fn asks(user: &str, request: pb::InternalRaftRequest) -> Result<(), RequestError> {
-    let (auth, lessor) = world();
-    permit(auth.rules(), &lessor, &who(&auth, user), &request)
+fn check_as(user: &str, request: pb::InternalRaftRequest) -> Result<(), RequestError> {
+    let (auth, lessor) = fixture();
+    permit(auth.rules(), &lessor, &identity_of(&auth, user), &request)
 }
 
 fn put(key: &str, lease: i64, prev_kv: bool) -> pb::PutRequest {
@@ -47,14 +47,14 @@ fn put(key: &str, lease: i64, prev_kv: bool) -> pb::PutRequest {
     }
 }
 
-fn putting(put: pb::PutRequest) -> pb::InternalRaftRequest {
+fn put_request(put: pb::PutRequest) -> pb::InternalRaftRequest {
     pb::InternalRaftRequest {
         put: Some(put),
         ..empty()
     }
 }
 
-fn ranging(txn: pb::TxnRequest) -> pb::InternalRaftRequest {
+fn txn_request(txn: pb::TxnRequest) -> pb::InternalRaftRequest {
     pb::InternalRaftRequest {
         txn: Some(txn),
         ..empty()
@@ -70,9 +70,9 @@ fn operation(request: Request) -> pb::RequestOp {
 const DENIED: Result<(), RequestError> = Err(RequestError::PermissionDenied);
 
 #[test]
-fn ranges_of_several_roles_join() {
-    let (auth, _) = world();
-    let alice = who(&auth, "alice");
+fn ranges_of_several_roles_are_merged() {
+    let (auth, _) = fixture();
+    let alice = identity_of(&auth, "alice");
     let reads = |key: &[u8], end: &[u8]| auth.rules().permit_range(&alice, key, end);
     assert_eq!(reads(b"a", b"d"), Ok(()));
     assert_eq!(reads(b"b", b"cz"), Ok(()));
@@ -87,7 +87,7 @@ fn ranges_of_several_roles_join() {
 }
 
 #[test]
-fn a_watch_without_a_key_begins_at_the_smallest() {
+fn watch_with_empty_key_starts_at_the_smallest_key() {
     let mut auth = enabled();
     let requests = [
         add_user("alice"),
@@ -101,7 +101,7 @@ fn a_watch_without_a_key_begins_at_the_smallest() {
         ..pb::WatchCreateRequest::default()
     };
     assert_eq!(
-        permit_watch(auth.rules(), &who(&auth, "alice"), &create),
+        permit_watch(auth.rules(), &identity_of(&auth, "alice"), &create),
         Ok(())
     );
     assert_eq!(
@@ -111,7 +111,7 @@ fn a_watch_without_a_key_begins_at_the_smallest() {
 }
 
 #[test]
-fn the_right_to_watch_one_key_gives_nothing_after_it() {
+fn single_key_permission_does_not_allow_range_watches() {
     let mut auth = enabled();
     let requests = [
         add_user("alice"),
@@ -126,7 +126,7 @@ fn the_right_to_watch_one_key_gives_nothing_after_it() {
             range_end: Bytes::from_static(range_end),
             ..pb::WatchCreateRequest::default()
         };
-        permit_watch(auth.rules(), &who(&auth, "alice"), &create)
+        permit_watch(auth.rules(), &identity_of(&auth, "alice"), &create)
     };
     assert_eq!(watches(b"k", b""), Ok(()));
     for range_end in [&b"\0"[..], b"k\0\0", b"l"] {
@@ -137,59 +137,62 @@ fn the_right_to_watch_one_key_gives_nothing_after_it() {
 }
 
 #[test]
-fn strangers_and_old_credentials_are_told_apart() {
-    let (auth, lessor) = world();
-    let request = putting(put("k", 0, false));
-    let ask = |who: &Identity| permit(auth.rules(), &lessor, who, &request);
-    assert_eq!(ask(&Identity::default()), Err(RequestError::UserEmpty));
-    let mut alice = who(&auth, "alice");
-    assert_eq!(ask(&alice), Ok(()));
+fn anonymous_unknown_and_stale_identities_get_distinct_errors() {
+    let (auth, lessor) = fixture();
+    let request = put_request(put("k", 0, false));
+    let check = |identity: &Identity| permit(auth.rules(), &lessor, identity, &request);
+    assert_eq!(check(&Identity::default()), Err(RequestError::UserEmpty));
+    let mut alice = identity_of(&auth, "alice");
+    assert_eq!(check(&alice), Ok(()));
     alice.revision -= 1;
-    assert_eq!(ask(&alice), Err(RequestError::AuthOldRevision));
+    assert_eq!(check(&alice), Err(RequestError::AuthOldRevision));
     // Even root; administration alone goes by the name.
     let root = Identity {
         user: "root".into(),
         revision: 1,
     };
-    assert_eq!(ask(&root), Err(RequestError::AuthOldRevision));
+    assert_eq!(check(&root), Err(RequestError::AuthOldRevision));
     assert_eq!(permit_admin(auth.rules(), &root, &add_role("x")), Ok(()));
-    assert_eq!(ask(&who(&auth, "nobody")), DENIED);
+    assert_eq!(check(&identity_of(&auth, "nobody")), DENIED);
 }
 
 #[test]
-fn while_auth_is_off_everybody_may() {
-    let (mut auth, lessor) = world();
+fn everything_is_permitted_while_auth_is_disabled() {
+    let (mut auth, lessor) = fixture();
     apply_all(&mut auth, &[disable()]);
     let nobody = Identity::default();
-    let request = putting(put("x", 2, true));
+    let request = put_request(put("x", 2, true));
     assert_eq!(permit(auth.rules(), &lessor, &nobody, &request), Ok(()));
     assert_eq!(permit_admin(auth.rules(), &nobody, &add_role("x")), Ok(()));
 }
 
 #[test]
 fn administration_needs_root() {
-    let (auth, _) = world();
+    let (auth, _) = fixture();
     let request = add_role("x");
-    let ask = |who: &Identity| permit_admin(auth.rules(), who, &request);
-    assert_eq!(ask(&who(&auth, "alice")), DENIED);
-    assert_eq!(ask(&who(&auth, "nobody")), Err(RequestError::UserNotFound));
-    assert_eq!(ask(&Identity::default()), Err(RequestError::UserEmpty));
+    let check = |identity: &Identity| permit_admin(auth.rules(), identity, &request);
+    assert_eq!(check(&identity_of(&auth, "alice")), DENIED);
+    assert_eq!(
+        check(&identity_of(&auth, "nobody")),
+        Err(RequestError::UserNotFound)
+    );
+    assert_eq!(check(&Identity::default()), Err(RequestError::UserEmpty));
 }
 
 #[test]
-fn puts_need_the_previous_value_and_all_keys_of_the_lease() {
-    assert_eq!(asks("alice", putting(put("k", 0, false))), Ok(()));
-    assert_eq!(asks("alice", putting(put("a", 0, false))), DENIED);
-    assert_eq!(asks("alice", putting(put("k", 0, true))), DENIED);
-    assert_eq!(asks("alice", putting(put("k", 1, false))), Ok(()));
-    assert_eq!(asks("alice", putting(put("k", 2, false))), DENIED);
-    assert_eq!(asks("root", putting(put("k", 2, true))), Ok(()));
+fn put_requires_read_for_prev_kv_and_write_for_all_lease_keys() {
+    assert_eq!(check_as("alice", put_request(put("k", 0, false))), Ok(()));
+    assert_eq!(check_as("alice", put_request(put("a", 0, false))), DENIED);
+    assert_eq!(check_as("alice", put_request(put("k", 0, true))), DENIED);
+    assert_eq!(check_as("alice", put_request(put("k", 1, false))), Ok(()));
+    assert_eq!(check_as("alice", put_request(put("k", 2, false))), DENIED);
+    assert_eq!(check_as("root", put_request(put("k", 2, true))), Ok(()));
     // Whether the lease exists is not auth's question.
-    assert_eq!(asks("alice", putting(put("k", 3, false))), Ok(()));
+    assert_eq!(check_as("alice", put_request(put("k", 3, false))), Ok(()));
 }
 
 #[test]
-fn deletions_need_to_write_and_for_previous_values_to_read() {
+fn delete_requires_write_and_also_read_for_prev_kv() {
     let delete = |key: &'static str, prev_kv| pb::InternalRaftRequest {
         delete_range: Some(pb::DeleteRangeRequest {
             key: Bytes::from_static(key.as_bytes()),
@@ -198,13 +201,13 @@ fn deletions_need_to_write_and_for_previous_values_to_read() {
         }),
         ..empty()
     };
-    assert_eq!(asks("alice", delete("k", false)), Ok(()));
-    assert_eq!(asks("alice", delete("k", true)), DENIED);
-    assert_eq!(asks("alice", delete("a", false)), DENIED);
+    assert_eq!(check_as("alice", delete("k", false)), Ok(()));
+    assert_eq!(check_as("alice", delete("k", true)), DENIED);
+    assert_eq!(check_as("alice", delete("a", false)), DENIED);
 }
 
 #[test]
-fn both_lists_of_a_transaction_and_of_those_inside_are_looked_at() {
+fn both_branches_of_outer_and_nested_txns_are_checked() {
     let good = || operation(Request::RequestPut(put("k", 0, false)));
     let bad = || operation(Request::RequestPut(put("a", 0, false)));
     let inner = |list: Vec<pb::RequestOp>| {
@@ -214,81 +217,87 @@ fn both_lists_of_a_transaction_and_of_those_inside_are_looked_at() {
         }))
     };
     let lists = |success, failure| {
-        ranging(pb::TxnRequest {
+        txn_request(pb::TxnRequest {
             success,
             failure,
             ..pb::TxnRequest::default()
         })
     };
     assert_eq!(
-        asks("alice", lists(vec![good()], vec![inner(vec![good()])])),
+        check_as("alice", lists(vec![good()], vec![inner(vec![good()])])),
         Ok(())
     );
-    assert_eq!(asks("alice", lists(vec![bad()], vec![])), DENIED);
-    assert_eq!(asks("alice", lists(vec![good()], vec![bad()])), DENIED);
+    assert_eq!(check_as("alice", lists(vec![bad()], vec![])), DENIED);
+    assert_eq!(check_as("alice", lists(vec![good()], vec![bad()])), DENIED);
     assert_eq!(
-        asks("alice", lists(vec![inner(vec![bad()])], vec![])),
+        check_as("alice", lists(vec![inner(vec![bad()])], vec![])),
         DENIED
     );
     assert_eq!(
-        asks(
+        check_as(
             "alice",
             lists(vec![good()], vec![inner(vec![inner(vec![bad()])])])
         ),
         DENIED
     );
     let leased = operation(Request::RequestPut(put("k", 2, false)));
-    assert_eq!(asks("alice", lists(vec![leased], vec![])), DENIED);
+    assert_eq!(check_as("alice", lists(vec![leased], vec![])), DENIED);
     let compare = |key: &'static str| pb::Compare {
         result: CompareResult::Equal as i32,
         target: CompareTarget::Version as i32,
         key: Bytes::from_static(key.as_bytes()),
         ..pb::Compare::default()
     };
-    let (auth, _) = world();
-    let comparing = |key| {
+    let (auth, _) = fixture();
+    let check_compare = |key| {
         let txn = pb::TxnRequest {
             compare: vec![compare(key)],
             ..pb::TxnRequest::default()
         };
-        permit_read_txn(auth.rules(), &who(&auth, "alice"), &txn)
+        permit_read_txn(auth.rules(), &identity_of(&auth, "alice"), &txn)
     };
-    assert_eq!(comparing("a"), Ok(()));
-    assert_eq!(comparing("k"), DENIED);
+    assert_eq!(check_compare("a"), Ok(()));
+    assert_eq!(check_compare("k"), DENIED);
 }
 
 #[test]
-fn leases_belong_to_those_who_may_touch_their_keys() {
+fn lease_operations_require_access_to_attached_keys() {
     let revoke = |id| pb::InternalRaftRequest {
         lease_revoke: Some(pb::LeaseRevokeRequest { id }),
         ..empty()
     };
-    assert_eq!(asks("alice", revoke(1)), Ok(()));
-    assert_eq!(asks("alice", revoke(2)), DENIED);
-    assert_eq!(asks("alice", revoke(3)), Ok(()));
-    assert_eq!(asks("root", revoke(2)), Ok(()));
-    let (auth, mut lessor) = world();
-    let ask = |lessor: &Lessor, user, id, writes| {
-        permit_lease(auth.rules(), lessor, &who(&auth, user), id, writes)
+    assert_eq!(check_as("alice", revoke(1)), Ok(()));
+    assert_eq!(check_as("alice", revoke(2)), DENIED);
+    assert_eq!(check_as("alice", revoke(3)), Ok(()));
+    assert_eq!(check_as("root", revoke(2)), Ok(()));
+    let (auth, mut lessor) = fixture();
+    let check = |lessor: &Lessor, user, id, writes| {
+        permit_lease(auth.rules(), lessor, &identity_of(&auth, user), id, writes)
     };
-    assert_eq!(ask(&lessor, "alice", Some(LeaseId(1)), true), Ok(()));
-    assert_eq!(ask(&lessor, "alice", Some(LeaseId(1)), false), DENIED);
-    assert_eq!(ask(&lessor, "alice", None, false), DENIED);
-    assert_eq!(ask(&lessor, "root", None, false), Ok(()));
+    assert_eq!(check(&lessor, "alice", Some(LeaseId(1)), true), Ok(()));
+    assert_eq!(check(&lessor, "alice", Some(LeaseId(1)), false), DENIED);
+    assert_eq!(check(&lessor, "alice", None, false), DENIED);
+    assert_eq!(check(&lessor, "root", None, false), Ok(()));
     for id in [1, 2] {
         lessor.revoke(LeaseId(id)).expect("it exists");
     }
-    assert_eq!(ask(&lessor, "alice", None, false), Ok(()));
+    assert_eq!(check(&lessor, "alice", None, false), Ok(()));
     assert_eq!(
-        permit_lease(auth.rules(), &world().1, &Identity::default(), None, false),
+        permit_lease(
+            auth.rules(),
+            &fixture().1,
+            &Identity::default(),
+            None,
+            false
+        ),
         Err(RequestError::UserEmpty)
     );
 }
 
 #[test]
-fn the_member_ends_leases_as_root() {
-    let (auth, lessor) = world();
-    let header = auth.own_header(7, true);
+fn lease_expiration_runs_as_root() {
+    let (auth, lessor) = fixture();
+    let header = auth.internal_request_header(7, true);
     assert_eq!((header.id, header.username.as_str()), (7, "root"));
     let root = Identity {
         user: header.username,
@@ -299,12 +308,15 @@ fn the_member_ends_leases_as_root() {
         ..empty()
     };
     assert_eq!(permit(auth.rules(), &lessor, &root, &revoke), Ok(()));
-    assert_eq!(auth.own_header(7, false).username, "");
-    assert_eq!(Auth::default().own_header(7, true).username, "");
+    assert_eq!(auth.internal_request_header(7, false).username, "");
+    assert_eq!(
+        Auth::default().internal_request_header(7, true).username,
+        ""
+    );
 }
 
 #[test]
-fn users_may_look_at_themselves_and_at_their_roles() {
+fn users_can_get_themselves_and_their_roles() {
     let user_get = |name: &str| pb::InternalRaftRequest {
         auth_user_get: Some(pb::AuthUserGetRequest { name: name.into() }),
         ..empty()
@@ -313,20 +325,20 @@ fn users_may_look_at_themselves_and_at_their_roles() {
         auth_role_get: Some(pb::AuthRoleGetRequest { role: role.into() }),
         ..empty()
     };
-    assert_eq!(asks("alice", user_get("alice")), Ok(()));
-    assert_eq!(asks("alice", user_get("root")), DENIED);
-    assert_eq!(asks("alice", role_get("reader")), Ok(()));
-    assert_eq!(asks("alice", role_get("root")), DENIED);
-    assert_eq!(asks("root", role_get("nothing")), Ok(()));
+    assert_eq!(check_as("alice", user_get("alice")), Ok(()));
+    assert_eq!(check_as("alice", user_get("root")), DENIED);
+    assert_eq!(check_as("alice", role_get("reader")), Ok(()));
+    assert_eq!(check_as("alice", role_get("root")), DENIED);
+    assert_eq!(check_as("root", role_get("nothing")), Ok(()));
     assert_eq!(
-        asks("nobody", role_get("reader")),
+        check_as("nobody", role_get("reader")),
         Err(RequestError::UserNotFound)
     );
 }
 
 /// etcd has looked at the operations of nested transactions less closely than at others three times over.
 #[test]
-fn permissions_are_asked_for_at_every_depth() {
+fn permissions_are_checked_at_every_nesting_depth() {
     let nested = |request: Request, depth: usize| {
         let mut innermost = operation(request);
         for level in 0..depth {
@@ -341,7 +353,7 @@ fn permissions_are_asked_for_at_every_depth() {
                 ..pb::TxnRequest::default()
             }));
         }
-        ranging(pb::TxnRequest {
+        txn_request(pb::TxnRequest {
             success: vec![innermost],
             ..pb::TxnRequest::default()
         })
@@ -383,10 +395,10 @@ fn permissions_are_asked_for_at_every_depth() {
         ("another's key to read", get("k"), DENIED),
     ];
     for depth in [0, 1, 2, 47, 127, 254] {
-        for (what, request, expected) in &cases {
-            let asked = asks("alice", nested(request.clone(), depth));
-            assert_eq!(asked, *expected, "{what}, {depth} deep");
-            assert_eq!(asks("root", nested(request.clone(), depth)), Ok(()));
+        for (case, request, expected) in &cases {
+            let result = check_as("alice", nested(request.clone(), depth));
+            assert_eq!(result, *expected, "{case}, {depth} deep");
+            assert_eq!(check_as("root", nested(request.clone(), depth)), Ok(()));
         }
     }
 }

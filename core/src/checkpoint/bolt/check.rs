@@ -1,10 +1,10 @@
 //! The rules of `bbolt check`: each page below the high water mark is reached exactly once or free exactly once,
 //! keys are in order and page types are right.
 
-use super::page::{Place, u16_at, u32_at, u64_at};
-use super::read::{Bucket, Image, Item};
-use super::{FLAG_FREELIST, NO_FREELIST, PAGE_HEADER};
-use crate::checkpoint::ImageError;
+use super::page::{PageLocation, u16_at, u32_at, u64_at};
+use super::read::{Bucket, Database, Item};
+use super::{FLAG_FREELIST, NO_FREELIST, PAGE_HEADER_BYTES};
+use crate::checkpoint::DatabaseError;
 
 /// etcd does not nest buckets at all. The limit keeps hostile images off the stack.
 const NESTING_MAX: usize = 32;
@@ -42,14 +42,14 @@ impl PageSet {
         &mut self,
         id: u64,
         overflow: u64,
-        place: &Place,
-    ) -> Result<(), ImageError> {
+        location: &PageLocation,
+    ) -> Result<(), DatabaseError> {
         for page in id..=id + overflow {
             let word =
                 &mut self.bits[usize::try_from(page / 64).expect("below the high water mark")];
             let bit = 1 << (page % 64);
             if *word & bit != 0 {
-                return Err(place.damaged(0, format!("page {page} is used twice")));
+                return Err(location.damaged(0, format!("page {page} is used twice")));
             }
             *word |= bit;
             self.count += 1;
@@ -58,21 +58,21 @@ impl PageSet {
     }
 }
 
-impl Image {
+impl Database {
     /// Walks the whole image; the first violation of a rule is the error.
-    pub fn check(&self) -> Result<Pages, ImageError> {
+    pub fn check(&self) -> Result<Pages, DatabaseError> {
         let meta = &self.meta;
         let mut pages = PageSet::new(meta.high_water);
         pages.claim(
             0,
             1,
-            &Place {
+            &PageLocation {
                 page: 0,
                 offset: 0,
                 bucket: Default::default(),
             },
         )?;
-        let listed = if meta.freelist == NO_FREELIST {
+        let freelist = if meta.freelist == NO_FREELIST {
             None
         } else {
             Some(self.free_pages(&mut pages)?)
@@ -80,7 +80,7 @@ impl Image {
         let mut pairs = 0;
         pages = check_bucket(&self.root(), pages, 0, &mut pairs)?;
         let used = pages.count;
-        let Some(free) = listed else {
+        let Some(free) = freelist else {
             // Without a list, free pages are found by this very walk when the image is opened.
             return Ok(Pages {
                 used,
@@ -88,19 +88,20 @@ impl Image {
                 pairs,
             });
         };
-        let place = self.place_of(meta.freelist);
+        let location = self.page_location(meta.freelist);
         for page in free {
             if !(2..meta.high_water).contains(&page) {
-                return Err(
-                    place.damaged(PAGE_HEADER, format!("free page {page} is outside the file"))
-                );
+                return Err(location.damaged(
+                    PAGE_HEADER_BYTES,
+                    format!("free page {page} is outside the file"),
+                ));
             }
-            pages.claim(page, 0, &place)?;
+            pages.claim(page, 0, &location)?;
         }
         if pages.count != meta.high_water {
             let lost = meta.high_water - pages.count;
-            return Err(place.damaged(
-                PAGE_HEADER,
+            return Err(location.damaged(
+                PAGE_HEADER_BYTES,
                 format!("{lost} pages are neither reachable nor free"),
             ));
         }
@@ -112,29 +113,29 @@ impl Image {
     }
 
     /// The ids in the stored freelist, whose own pages are claimed.
-    fn free_pages(&self, pages: &mut PageSet) -> Result<Vec<u64>, ImageError> {
+    fn free_pages(&self, pages: &mut PageSet) -> Result<Vec<u64>, DatabaseError> {
         let id = self.meta.freelist;
-        let place = self.place_of(id);
+        let location = self.page_location(id);
         let size = self.meta.page_size as usize;
-        let start = usize::try_from(place.offset).expect("inside the image");
-        let header = &self.bytes[start..start + PAGE_HEADER];
+        let start = usize::try_from(location.offset).expect("inside the image");
+        let header = &self.bytes[start..start + PAGE_HEADER_BYTES];
         if u64_at(header, 0) != id || u16_at(header, 8) != FLAG_FREELIST {
-            return Err(place.damaged(0, "expected a freelist page"));
+            return Err(location.damaged(0, "expected a freelist page"));
         }
         let overflow = u64::from(u32_at(header, 12));
         if overflow >= self.meta.high_water - id {
-            return Err(place.damaged(12, "the freelist extends past the high water mark"));
+            return Err(location.damaged(12, "the freelist extends past the high water mark"));
         }
-        pages.claim(id, overflow, &place)?;
+        pages.claim(id, overflow, &location)?;
         let length = (usize::try_from(overflow).expect("inside the image") + 1) * size;
-        let content = &self.bytes[start + PAGE_HEADER..start + length];
+        let content = &self.bytes[start + PAGE_HEADER_BYTES..start + length];
         let (count, list) = match u16_at(header, 10) {
             u16::MAX => (u64_at(content, 0), &content[8..]),
             count => (u64::from(count), content),
         };
         if count > (list.len() / 8) as u64 {
-            return Err(place.damaged(
-                PAGE_HEADER,
+            return Err(location.damaged(
+                PAGE_HEADER_BYTES,
                 format!("{count} free pages do not fit into the freelist"),
             ));
         }
@@ -146,8 +147,8 @@ impl Image {
             .collect())
     }
 
-    fn place_of(&self, page: u64) -> Place {
-        Place {
+    fn page_location(&self, page: u64) -> PageLocation {
+        PageLocation {
             page,
             offset: page * u64::from(self.meta.page_size),
             bucket: Default::default(),
@@ -160,8 +161,8 @@ fn check_bucket(
     pages: PageSet,
     depth: usize,
     pairs: &mut u64,
-) -> Result<PageSet, ImageError> {
-    let mut items = bucket.items_noting(Some(pages))?;
+) -> Result<PageSet, DatabaseError> {
+    let mut items = bucket.items_with_tracking(Some(pages))?;
     while let Some(item) = items.next() {
         match item? {
             Item::Pair { .. } => *pairs += 1,

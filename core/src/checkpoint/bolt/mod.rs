@@ -27,16 +27,17 @@
 //! ```
 
 mod check;
+mod checksum;
 mod page;
 mod read;
-mod seal;
 mod write;
 
+pub use crate::compat::checkpoint_bolt::*;
 pub use check::Pages;
-pub use read::{Bucket, Image, Item, Items};
-use seal::Seal;
+use checksum::FileChecksum;
 #[cfg(test)]
-pub(super) use seal::without_seal;
+pub(super) use checksum::without_checksum;
+pub use read::{Bucket, Database, Item, Items};
 pub use write::{MemoryFile, Writer, Written};
 
 /// The page size that we write, and that etcd has on nearly all machines.
@@ -45,9 +46,9 @@ pub const PAGE_SIZE: usize = 4096;
 /// The longest key that bbolt takes; its format has room for longer ones, and it reads them.
 pub const KEY_BYTES_MAX: usize = 32_768;
 
-const PAGE_HEADER: usize = 16;
-const ELEMENT: usize = 16;
-const BUCKET_HEADER: usize = 16;
+const PAGE_HEADER_BYTES: usize = 16;
+const ELEMENT_BYTES: usize = 16;
+const BUCKET_HEADER_BYTES: usize = 16;
 const META_BYTES: usize = 64;
 
 const FLAG_BRANCH: u16 = 1;

@@ -4,8 +4,10 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::{BUCKET_HEADER, ELEMENT, FIRST_PAGE, FLAG_BRANCH, FLAG_LEAF, PAGE_HEADER};
-use crate::checkpoint::ImageError;
+use super::{
+    BUCKET_HEADER_BYTES, ELEMENT_BYTES, FIRST_PAGE, FLAG_BRANCH, FLAG_LEAF, PAGE_HEADER_BYTES,
+};
+use crate::checkpoint::DatabaseError;
 
 /// The little-endian number at `at`, which the caller has checked to be inside.
 pub(super) fn u16_at(bytes: &[u8], at: usize) -> u16 {
@@ -24,7 +26,7 @@ pub(super) fn u64_at(bytes: &[u8], at: usize) -> u64 {
 
 /// Where in the image we are: what every complaint names.
 #[derive(Clone, Debug)]
-pub(super) struct Place {
+pub(super) struct PageLocation {
     /// The page.
     pub(super) page: u64,
     /// The byte of the image where the page (or the inline bucket in it) begins.
@@ -33,10 +35,10 @@ pub(super) struct Place {
     pub(super) bucket: Bytes,
 }
 
-impl Place {
+impl PageLocation {
     /// Damage at `at` bytes from here.
-    pub(super) fn damaged(&self, at: usize, problem: impl Into<String>) -> ImageError {
-        ImageError::Damaged {
+    pub(super) fn damaged(&self, at: usize, problem: impl Into<String>) -> DatabaseError {
+        DatabaseError::Damaged {
             page: self.page,
             offset: self.offset.saturating_add(at as u64),
             bucket: self.bucket.escape_ascii().to_string(),
@@ -47,7 +49,7 @@ impl Place {
 
 /// Whether a page holds items or children.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum PageKind {
     /// Items.
     Leaf,
     /// Children.
@@ -59,9 +61,9 @@ pub(super) enum Kind {
 pub(super) struct Page {
     bytes: Bytes,
     /// Where it stands.
-    pub(super) place: Place,
+    pub(super) location: PageLocation,
     /// Leaf or branch.
-    pub(super) kind: Kind,
+    pub(super) kind: PageKind,
     /// Its elements, all of whose 16 bytes are inside the page.
     pub(super) count: usize,
     /// Pages that it takes beyond its first.
@@ -83,12 +85,12 @@ pub(super) struct LeafElement {
 impl Page {
     /// The tree page `id` of an image with `high_water` pages in use.
     pub(super) fn open(
-        image: &Bytes,
+        file: &Bytes,
         page_size: usize,
         high_water: u64,
         id: u64,
-        parent: &Place,
-    ) -> Result<Self, ImageError> {
+        parent: &PageLocation,
+    ) -> Result<Self, DatabaseError> {
         if id < FIRST_PAGE || id >= high_water {
             return Err(parent.damaged(
                 0,
@@ -100,19 +102,21 @@ impl Page {
         }
         let start = usize::try_from(id).expect("below the high water mark, which the image holds")
             * page_size;
-        let place = Place {
+        let location = PageLocation {
             page: id,
             offset: start as u64,
             bucket: parent.bucket.clone(),
         };
-        let header = &image[start..start + PAGE_HEADER];
+        let header = &file[start..start + PAGE_HEADER_BYTES];
         let found = u64_at(header, 0);
         if found != id {
-            return Err(place.damaged(0, format!("the page header has ID {found}, expected {id}")));
+            return Err(
+                location.damaged(0, format!("the page header has ID {found}, expected {id}"))
+            );
         }
         let overflow = u64::from(u32_at(header, 12));
         if overflow >= high_water - id {
-            return Err(place.damaged(
+            return Err(location.damaged(
                 12,
                 format!(
                     "{overflow} overflow pages extend past page {}",
@@ -121,13 +125,13 @@ impl Page {
             ));
         }
         let end = start + (usize::try_from(overflow).expect("inside the image") + 1) * page_size;
-        Self::parse(image.slice(start..end), place, overflow)
+        Self::parse(file.slice(start..end), location, overflow)
     }
 
     /// The leaf page inside the value of an inline bucket; `place` is where the value stands.
-    pub(super) fn inline(value: &Bytes, place: &Place) -> Result<Self, ImageError> {
-        if value.len() < BUCKET_HEADER + PAGE_HEADER {
-            return Err(place.damaged(
+    pub(super) fn inline(value: &Bytes, location: &PageLocation) -> Result<Self, DatabaseError> {
+        if value.len() < BUCKET_HEADER_BYTES + PAGE_HEADER_BYTES {
+            return Err(location.damaged(
                 0,
                 format!(
                     "inline bucket has {} bytes, expected at least 32",
@@ -135,40 +139,40 @@ impl Page {
                 ),
             ));
         }
-        let place = Place {
-            offset: place.offset + BUCKET_HEADER as u64,
-            ..place.clone()
+        let location = PageLocation {
+            offset: location.offset + BUCKET_HEADER_BYTES as u64,
+            ..location.clone()
         };
-        let page = Self::parse(value.slice(BUCKET_HEADER..), place, 0)?;
-        if page.kind != Kind::Leaf {
+        let page = Self::parse(value.slice(BUCKET_HEADER_BYTES..), location, 0)?;
+        if page.kind != PageKind::Leaf {
             return Err(page
-                .place
+                .location
                 .damaged(8, "an inline bucket is a branch page, expected a leaf page"));
         }
         Ok(page)
     }
 
-    fn parse(bytes: Bytes, place: Place, overflow: u64) -> Result<Self, ImageError> {
+    fn parse(bytes: Bytes, location: PageLocation, overflow: u64) -> Result<Self, DatabaseError> {
         let kind = match u16_at(&bytes, 8) {
-            FLAG_LEAF => Kind::Leaf,
-            FLAG_BRANCH => Kind::Branch,
+            FLAG_LEAF => PageKind::Leaf,
+            FLAG_BRANCH => PageKind::Branch,
             other => {
-                return Err(place.damaged(
+                return Err(location.damaged(
                     8,
                     format!("page type {other:#x}, expected leaf (2) or branch (1)"),
                 ));
             }
         };
         let count = usize::from(u16_at(&bytes, 10));
-        if PAGE_HEADER + count * ELEMENT > bytes.len() {
-            return Err(place.damaged(
+        if PAGE_HEADER_BYTES + count * ELEMENT_BYTES > bytes.len() {
+            return Err(location.damaged(
                 10,
                 format!("{count} elements do not fit into {} bytes", bytes.len()),
             ));
         }
         Ok(Self {
             bytes,
-            place,
+            location,
             kind,
             count,
             overflow,
@@ -176,11 +180,11 @@ impl Page {
     }
 
     /// Element `index` of a leaf page.
-    pub(super) fn item(&self, index: usize) -> Result<LeafElement, ImageError> {
-        let at = PAGE_HEADER + index * ELEMENT;
+    pub(super) fn item(&self, index: usize) -> Result<LeafElement, DatabaseError> {
+        let at = PAGE_HEADER_BYTES + index * ELEMENT_BYTES;
         let flags = u32_at(&self.bytes, at);
         if flags > 1 {
-            return Err(self.place.damaged(
+            return Err(self.location.damaged(
                 at,
                 format!("item flags {flags:#x}, expected 0 or 1 (bucket)"),
             ));
@@ -194,7 +198,7 @@ impl Page {
         )?;
         let value_at = all.start + key_length as usize;
         let key = self.key(at, all.start..value_at)?;
-        let value_offset = self.place.offset + value_at as u64;
+        let value_offset = self.location.offset + value_at as u64;
         Ok(LeafElement {
             flags,
             key,
@@ -204,8 +208,8 @@ impl Page {
     }
 
     /// Element `index` of a branch page: the child's lowest key and its page.
-    pub(super) fn child(&self, index: usize) -> Result<(Bytes, u64), ImageError> {
-        let at = PAGE_HEADER + index * ELEMENT;
+    pub(super) fn child(&self, index: usize) -> Result<(Bytes, u64), DatabaseError> {
+        let at = PAGE_HEADER_BYTES + index * ELEMENT_BYTES;
         let key = self.content(
             at,
             u32_at(&self.bytes, at),
@@ -215,25 +219,30 @@ impl Page {
     }
 
     /// The bytes of the element at `at` that begin `position` bytes from it.
-    fn content(&self, at: usize, position: u32, length: u64) -> Result<Range<usize>, ImageError> {
+    fn content(
+        &self,
+        at: usize,
+        position: u32,
+        length: u64,
+    ) -> Result<Range<usize>, DatabaseError> {
         let start = at as u64 + u64::from(position);
         let end = start + length;
-        let first = PAGE_HEADER + self.count * ELEMENT;
+        let first = PAGE_HEADER_BYTES + self.count * ELEMENT_BYTES;
         if start < first as u64 || end > self.bytes.len() as u64 {
             let problem = format!(
                 "element data spans bytes {start} to {end} of the page, outside the valid range \
                  {first} to {}",
                 self.bytes.len()
             );
-            return Err(self.place.damaged(at, problem));
+            return Err(self.location.damaged(at, problem));
         }
         let inside = |position: u64| usize::try_from(position).expect("inside the page");
         Ok(inside(start)..inside(end))
     }
 
-    fn key(&self, at: usize, range: Range<usize>) -> Result<Bytes, ImageError> {
+    fn key(&self, at: usize, range: Range<usize>) -> Result<Bytes, DatabaseError> {
         if range.is_empty() {
-            return Err(self.place.damaged(at, "empty key"));
+            return Err(self.location.damaged(at, "empty key"));
         }
         Ok(self.bytes.slice(range))
     }

@@ -7,9 +7,11 @@
 use bytes::Bytes;
 
 use super::check::PageSet;
-use super::page::{Kind, Page, Place, u64_at};
-use super::{BUCKET_HEADER, FIRST_PAGE, ITEM_BUCKET, META_BYTES, Meta, NO_FREELIST, PAGE_HEADER};
-use crate::checkpoint::ImageError;
+use super::page::{Page, PageKind, PageLocation, u64_at};
+use super::{
+    BUCKET_HEADER_BYTES, FIRST_PAGE, ITEM_BUCKET, META_BYTES, Meta, NO_FREELIST, PAGE_HEADER_BYTES,
+};
+use crate::checkpoint::DatabaseError;
 
 /// Two children a page would hold 2^40 leaves in a tree of this depth.
 const DEPTH_MAX: usize = 40;
@@ -19,7 +21,7 @@ const PAGE_SIZES: std::ops::RangeInclusive<u32> = 10..=24;
 
 /// A whole image whose meta pages make sense.
 #[derive(Clone, Debug)]
-pub struct Image {
+pub struct Database {
     pub(super) bytes: Bytes,
     pub(super) meta: Meta,
 }
@@ -27,8 +29,8 @@ pub struct Image {
 /// One bucket of an image.
 #[derive(Clone, Debug)]
 pub struct Bucket {
-    image: Image,
-    place: Place,
+    database: Database,
+    location: PageLocation,
     root: Root,
 }
 
@@ -56,10 +58,10 @@ pub enum Item {
 /// A bucket's items in key order; ends after the first error.
 #[derive(Debug)]
 pub struct Items {
-    image: Image,
+    database: Database,
     stack: Vec<Frame>,
     /// The key of the last item: the next one is greater.
-    last: Bytes,
+    last_key: Bytes,
     /// Where the checker notes each page that the walk enters.
     pub(super) visited: Option<PageSet>,
 }
@@ -74,11 +76,11 @@ struct Frame {
     upper: Option<Bytes>,
 }
 
-impl Image {
+impl Database {
     /// Finds the current meta page and checks what it says against the image's length.
-    pub fn open(bytes: Bytes) -> Result<Self, ImageError> {
+    pub fn open(bytes: Bytes) -> Result<Self, DatabaseError> {
         let meta = current_meta(&bytes)?;
-        let place = Place {
+        let location = PageLocation {
             page: meta.txid % 2,
             offset: 0,
             bucket: Bytes::new(),
@@ -90,16 +92,16 @@ impl Image {
                 "the file has {} bytes, expected at least {pages} pages of {size} bytes",
                 bytes.len()
             );
-            return Err(place.damaged(0, problem));
+            return Err(location.damaged(0, problem));
         }
-        for (what, page) in [("root", meta.root), ("freelist", meta.freelist)] {
-            let stored = what == "root" || page != NO_FREELIST;
+        for (role, page) in [("root", meta.root), ("freelist", meta.freelist)] {
+            let stored = role == "root" || page != NO_FREELIST;
             if stored && !(FIRST_PAGE..meta.high_water).contains(&page) {
                 let problem = format!(
-                    "{what} page is {page}, expected at least {FIRST_PAGE} and less than {}",
+                    "{role} page is {page}, expected at least {FIRST_PAGE} and less than {}",
                     meta.high_water
                 );
-                return Err(place.damaged(0, problem));
+                return Err(location.damaged(0, problem));
             }
         }
         Ok(Self { bytes, meta })
@@ -117,20 +119,20 @@ impl Image {
 
     /// The root bucket, whose items are the top-level buckets.
     pub fn root(&self) -> Bucket {
-        let place = Place {
+        let location = PageLocation {
             page: self.meta.root,
             offset: 0,
             bucket: Bytes::new(),
         };
         Bucket {
-            image: self.clone(),
-            place,
+            database: self.clone(),
+            location,
             root: Root::Page(self.meta.root),
         }
     }
 
     /// The top-level bucket with this name.
-    pub fn bucket(&self, name: &[u8]) -> Result<Option<Bucket>, ImageError> {
+    pub fn bucket(&self, name: &[u8]) -> Result<Option<Bucket>, DatabaseError> {
         for item in self.root().items()? {
             match item? {
                 Item::Bucket(bucket) if bucket.name() == name => return Ok(Some(bucket)),
@@ -142,8 +144,8 @@ impl Image {
 }
 
 /// The valid meta with the highest transaction, as bbolt chooses it.
-fn current_meta(bytes: &Bytes) -> Result<Meta, ImageError> {
-    let place = Place {
+fn current_meta(bytes: &Bytes) -> Result<Meta, DatabaseError> {
+    let location = PageLocation {
         page: 0,
         offset: 0,
         bucket: Bytes::new(),
@@ -167,7 +169,7 @@ fn current_meta(bytes: &Bytes) -> Result<Meta, ImageError> {
         }
         (Ok(meta), Err(_)) | (Err(_), Ok(meta)) => meta,
         (Err(first), Err(second)) => {
-            return Err(place.damaged(
+            return Err(location.damaged(
                 0,
                 format!("no valid meta page; page 0: {first}; page 1: {second}"),
             ));
@@ -175,8 +177,8 @@ fn current_meta(bytes: &Bytes) -> Result<Meta, ImageError> {
     };
     let size = meta.page_size;
     if !size.is_power_of_two() || !PAGE_SIZES.contains(&size.trailing_zeros()) {
-        return Err(place.damaged(
-            PAGE_HEADER + 8,
+        return Err(location.damaged(
+            PAGE_HEADER_BYTES + 8,
             format!("page size {size}, expected a power of two from 1 KiB to 16 MiB"),
         ));
     }
@@ -184,7 +186,7 @@ fn current_meta(bytes: &Bytes) -> Result<Meta, ImageError> {
 }
 
 fn meta_at(bytes: &Bytes, page: usize) -> Result<Meta, &'static str> {
-    let start = page + PAGE_HEADER;
+    let start = page + PAGE_HEADER_BYTES;
     Meta::decode(
         bytes
             .get(start..start + META_BYTES)
@@ -195,16 +197,16 @@ fn meta_at(bytes: &Bytes, page: usize) -> Result<Meta, &'static str> {
 impl Bucket {
     /// Its name; empty for the root bucket.
     pub fn name(&self) -> &[u8] {
-        &self.place.bucket
+        &self.location.bucket
     }
 
     /// Its items in key order.
-    pub fn items(&self) -> Result<Items, ImageError> {
-        self.items_noting(None)
+    pub fn items(&self) -> Result<Items, DatabaseError> {
+        self.items_with_tracking(None)
     }
 
     /// The value under a key, found without a look at other leaves.
-    pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ImageError> {
+    pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, DatabaseError> {
         let mut items = self.items()?;
         loop {
             let page = &items.stack.last().expect("a page was entered").page;
@@ -213,35 +215,38 @@ impl Bucket {
             while high - low > 1 {
                 let middle = low.midpoint(high);
                 let found = match page.kind {
-                    Kind::Leaf => page.item(middle)?.key,
-                    Kind::Branch => page.child(middle)?.0,
+                    PageKind::Leaf => page.item(middle)?.key,
+                    PageKind::Branch => page.child(middle)?.0,
                 };
                 *if found <= key { &mut low } else { &mut high } = middle;
             }
             match page.kind {
-                Kind::Branch => items.descend(low)?,
-                Kind::Leaf if page.count == 0 => return Ok(None),
-                Kind::Leaf => {
+                PageKind::Branch => items.descend(low)?,
+                PageKind::Leaf if page.count == 0 => return Ok(None),
+                PageKind::Leaf => {
                     let item = page.item(low)?;
-                    let is_it = item.key == key && item.flags != ITEM_BUCKET;
-                    return Ok(is_it.then_some(item.value));
+                    let is_match = item.key == key && item.flags != ITEM_BUCKET;
+                    return Ok(is_match.then_some(item.value));
                 }
             }
         }
     }
 
     /// Its items, noting each page that is entered.
-    pub(super) fn items_noting(&self, visited: Option<PageSet>) -> Result<Items, ImageError> {
+    pub(super) fn items_with_tracking(
+        &self,
+        visited: Option<PageSet>,
+    ) -> Result<Items, DatabaseError> {
         let mut items = Items {
-            image: self.image.clone(),
+            database: self.database.clone(),
             stack: Vec::new(),
-            last: Bytes::new(),
+            last_key: Bytes::new(),
             visited,
         };
         match &self.root {
-            Root::Page(id) => items.enter(*id, &self.place, Bytes::new(), None)?,
+            Root::Page(id) => items.enter(*id, &self.location, Bytes::new(), None)?,
             Root::Inline(value) => {
-                let page = Page::inline(value, &self.place)?;
+                let page = Page::inline(value, &self.location)?;
                 items.stack.push(Frame {
                     page,
                     next: 0,
@@ -254,24 +259,24 @@ impl Bucket {
     }
 
     /// Damage that concerns the bucket as a whole.
-    pub(crate) fn damaged(&self, problem: String) -> ImageError {
-        self.place.damaged(0, problem)
+    pub(crate) fn damaged(&self, problem: String) -> DatabaseError {
+        self.location.damaged(0, problem)
     }
 
     fn from_item(
-        image: &Image,
-        place: &Place,
+        database: &Database,
+        location: &PageLocation,
         name: Bytes,
         value: Bytes,
         offset: u64,
-    ) -> Result<Self, ImageError> {
-        let place = Place {
-            page: place.page,
+    ) -> Result<Self, DatabaseError> {
+        let location = PageLocation {
+            page: location.page,
             offset,
             bucket: name,
         };
-        if value.len() < BUCKET_HEADER {
-            return Err(place.damaged(
+        if value.len() < BUCKET_HEADER_BYTES {
+            return Err(location.damaged(
                 0,
                 format!(
                     "bucket value has {} bytes, expected at least 16",
@@ -284,15 +289,15 @@ impl Bucket {
             page => Root::Page(page),
         };
         Ok(Self {
-            image: image.clone(),
-            place,
+            database: database.clone(),
+            location,
             root,
         })
     }
 }
 
 impl Iterator for Items {
-    type Item = Result<Item, ImageError>;
+    type Item = Result<Item, DatabaseError>;
 
     fn next(&mut self) -> Option<Self::Item> {
         let item = self.step().transpose();
@@ -304,7 +309,7 @@ impl Iterator for Items {
 }
 
 impl Items {
-    fn step(&mut self) -> Result<Option<Item>, ImageError> {
+    fn step(&mut self) -> Result<Option<Item>, DatabaseError> {
         loop {
             let Some(frame) = self.stack.last_mut() else {
                 return Ok(None);
@@ -316,24 +321,24 @@ impl Items {
             }
             frame.next += 1;
             match frame.page.kind {
-                Kind::Leaf => return self.item(index).map(Some),
-                Kind::Branch => self.descend(index)?,
+                PageKind::Leaf => return self.item(index).map(Some),
+                PageKind::Branch => self.descend(index)?,
             }
         }
     }
 
     /// Item `index` of the leaf on top of the stack.
-    fn item(&mut self, index: usize) -> Result<Item, ImageError> {
+    fn item(&mut self, index: usize) -> Result<Item, DatabaseError> {
         let frame = self.stack.last().expect("the caller looked at it");
         let element = frame.page.item(index)?;
         frame.check_key(index, &element.key)?;
-        if element.key <= self.last {
-            return Err(frame.page.place.damaged(
-                PAGE_HEADER,
+        if element.key <= self.last_key {
+            return Err(frame.page.location.damaged(
+                PAGE_HEADER_BYTES,
                 format!("the key of item {index} is out of order"),
             ));
         }
-        self.last = element.key.clone();
+        self.last_key = element.key.clone();
         if element.flags != ITEM_BUCKET {
             return Ok(Item::Pair {
                 key: element.key,
@@ -341,8 +346,8 @@ impl Items {
             });
         }
         Bucket::from_item(
-            &self.image,
-            &frame.page.place,
+            &self.database,
+            &frame.page.location,
             element.key,
             element.value,
             element.value_offset,
@@ -351,9 +356,9 @@ impl Items {
     }
 
     /// Enters child `index` of the branch on top of the stack.
-    fn descend(&mut self, index: usize) -> Result<(), ImageError> {
+    fn descend(&mut self, index: usize) -> Result<(), DatabaseError> {
         let frame = self.stack.last().expect("the caller looked at it");
-        let place = frame.page.place.clone();
+        let location = frame.page.location.clone();
         let (lower, child) = frame.page.child(index)?;
         frame.check_key(index, &lower)?;
         let upper = if index + 1 < frame.page.count {
@@ -362,40 +367,40 @@ impl Items {
             frame.upper.clone()
         };
         if upper.as_ref().is_some_and(|upper| *upper <= lower) {
-            return Err(place.damaged(
-                PAGE_HEADER,
+            return Err(location.damaged(
+                PAGE_HEADER_BYTES,
                 format!("the key of child {} is out of order", index + 1),
             ));
         }
-        self.enter(child, &place, lower, upper)
+        self.enter(child, &location, lower, upper)
     }
 
     fn enter(
         &mut self,
         id: u64,
-        parent: &Place,
+        parent: &PageLocation,
         lower: Bytes,
         upper: Option<Bytes>,
-    ) -> Result<(), ImageError> {
+    ) -> Result<(), DatabaseError> {
         if self.stack.len() == DEPTH_MAX {
             return Err(parent.damaged(0, format!("the tree is more than {DEPTH_MAX} levels deep")));
         }
-        let meta = &self.image.meta;
+        let meta = &self.database.meta;
         let page = Page::open(
-            &self.image.bytes,
+            &self.database.bytes,
             meta.page_size as usize,
             meta.high_water,
             id,
             parent,
         )?;
-        let is_empty_root = self.stack.is_empty() && page.kind == Kind::Leaf;
+        let is_empty_root = self.stack.is_empty() && page.kind == PageKind::Leaf;
         if page.count == 0 && !is_empty_root {
             return Err(page
-                .place
+                .location
                 .damaged(10, "empty page that is not the root of an empty bucket"));
         }
         if let Some(visited) = &mut self.visited {
-            visited.claim(id, page.overflow, &page.place)?;
+            visited.claim(id, page.overflow, &page.location)?;
         }
         self.stack.push(Frame {
             page,
@@ -408,11 +413,11 @@ impl Items {
 }
 
 impl Frame {
-    fn check_key(&self, index: usize, key: &Bytes) -> Result<(), ImageError> {
+    fn check_key(&self, index: usize, key: &Bytes) -> Result<(), DatabaseError> {
         if *key < self.lower || self.upper.as_ref().is_some_and(|upper| key >= upper) {
             let problem =
                 format!("the key of element {index} is outside the key range of its parent page");
-            return Err(self.page.place.damaged(PAGE_HEADER, problem));
+            return Err(self.page.location.damaged(PAGE_HEADER_BYTES, problem));
         }
         Ok(())
     }

@@ -3,9 +3,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use super::seal::without_seal;
+use super::checksum::without_checksum;
 use super::*;
-use crate::checkpoint::ImageError;
+use crate::checkpoint::DatabaseError;
 
 /// A 16 KiB image in etcd's layout, made byte by byte from the format's description; bbolt and etcd accept it.
 const MINIMAL: &[u8] = include_bytes!("../../../tests/data/etcd-formats-min.db");
@@ -26,10 +26,10 @@ fn write(buckets: &Buckets) -> (Vec<u8>, Written) {
     (file.0, written)
 }
 
-fn read(bytes: &[u8]) -> Result<Buckets, ImageError> {
-    let image = Image::open(Bytes::copy_from_slice(bytes))?;
+fn read(bytes: &[u8]) -> Result<Buckets, DatabaseError> {
+    let database = Database::open(Bytes::copy_from_slice(bytes))?;
     let mut buckets = Buckets::new();
-    for item in image.root().items()? {
+    for item in database.root().items()? {
         let Item::Bucket(bucket) = item? else {
             continue;
         };
@@ -47,21 +47,21 @@ fn read(bytes: &[u8]) -> Result<Buckets, ImageError> {
     Ok(buckets)
 }
 
-fn check(bytes: &[u8]) -> Result<Pages, ImageError> {
-    Image::open(Bytes::copy_from_slice(bytes))?.check()
+fn check(bytes: &[u8]) -> Result<Pages, DatabaseError> {
+    Database::open(Bytes::copy_from_slice(bytes))?.check()
 }
 
 /// Puts right checksums on both meta pages of an image that was tampered with.
-fn seal(bytes: &mut [u8]) {
+fn fix_meta_checksums(bytes: &mut [u8]) {
     for page in [0, PAGE_SIZE] {
-        let meta = &mut bytes[page + PAGE_HEADER..page + PAGE_HEADER + META_BYTES];
+        let meta = &mut bytes[page + PAGE_HEADER_BYTES..page + PAGE_HEADER_BYTES + META_BYTES];
         let sum = fnv1a(&meta[..56]);
         meta[56..].copy_from_slice(&sum.to_le_bytes());
     }
 }
 
 /// Reads everything that a reader of these bytes can reach, whatever it is.
-fn devour(bytes: &[u8]) -> bool {
+fn read_and_check(bytes: &[u8]) -> bool {
     let read = read(bytes).is_ok();
     let checked = check(bytes).is_ok();
     assert!(
@@ -71,7 +71,7 @@ fn devour(bytes: &[u8]) -> bool {
     checked
 }
 
-fn many(count: usize, value_bytes: usize) -> Buckets {
+fn sample_bucket(count: usize, value_bytes: usize) -> Buckets {
     let pairs = (0..count).map(|number| {
         (
             format!("key-{number:08}").into_bytes(),
@@ -96,11 +96,11 @@ fn meta_encodes_as_bbolt_does() {
 }
 
 #[test]
-fn minimal_image_is_reproduced_byte_for_byte() {
+fn minimal_file_is_reproduced_byte_for_byte() {
     let buckets = read(MINIMAL).unwrap();
     assert_eq!(buckets.len(), 10);
     let (bytes, written) = write(&buckets);
-    assert!(without_seal(&bytes) == MINIMAL);
+    assert!(without_checksum(&bytes) == MINIMAL);
     assert_eq!(
         written.hash, 0xd9c6_3770,
         "what `etcdutl snapshot status` prints for this image"
@@ -108,7 +108,7 @@ fn minimal_image_is_reproduced_byte_for_byte() {
 }
 
 #[test]
-fn no_bucket_makes_a_valid_image() {
+fn file_without_buckets_is_valid() {
     let (bytes, _) = write(&Buckets::new());
     assert_eq!(read(&bytes).unwrap(), Buckets::new());
     assert_eq!(
@@ -122,13 +122,13 @@ fn no_bucket_makes_a_valid_image() {
 }
 
 #[test]
-fn image_is_dense_and_its_leaves_are_nine_tenths_full() {
-    let buckets = many(20_000, 100);
+fn file_has_no_free_pages_and_leaves_are_90_percent_full() {
+    let buckets = sample_bucket(20_000, 100);
     let (bytes, written) = write(&buckets);
     let content: usize = buckets
         .values()
         .flatten()
-        .map(|(key, value)| ELEMENT + key.len() + value.len())
+        .map(|(key, value)| ELEMENT_BYTES + key.len() + value.len())
         .sum();
     let fill = content as f64 / bytes.len() as f64;
     assert!((0.84..0.90).contains(&fill), "filled to {fill}");
@@ -144,12 +144,15 @@ fn image_is_dense_and_its_leaves_are_nine_tenths_full() {
 }
 
 #[test]
-fn items_of_many_pages_come_back() {
-    let mut buckets = many(3, 100);
+fn items_with_overflow_pages_round_trip() {
+    let mut buckets = sample_bucket(3, 100);
     let pairs = buckets.get_mut(&b"bucket"[..]).unwrap();
     pairs.insert(b"a".to_vec(), vec![1; 3 << 20]);
     pairs.insert(b"b".to_vec(), vec![2; 4096]);
-    pairs.insert(b"z".to_vec(), vec![3; 4096 * 5 - PAGE_HEADER - ELEMENT - 1]);
+    pairs.insert(
+        b"z".to_vec(),
+        vec![3; 4096 * 5 - PAGE_HEADER_BYTES - ELEMENT_BYTES - 1],
+    );
     let (bytes, _) = write(&buckets);
     assert_eq!(read(&bytes).unwrap(), buckets);
     assert_eq!(check(&bytes).unwrap().free, 0);
@@ -171,7 +174,7 @@ fn long_keys_make_deep_trees_without_single_children() {
 
 #[test]
 #[should_panic(expected = "keys come in order")]
-fn disorder_is_a_bug_even_across_pages() {
+fn unsorted_keys_panic_across_page_boundaries() {
     let mut writer = Writer::new(MemoryFile::default()).unwrap();
     writer.bucket(b"bucket").unwrap();
     for key in ["b", "c", "d"] {
@@ -181,14 +184,14 @@ fn disorder_is_a_bug_even_across_pages() {
 }
 
 #[test]
-fn keys_that_the_format_cannot_hold_are_refused() {
+fn empty_key_is_rejected() {
     let mut writer = Writer::new(MemoryFile::default()).unwrap();
     writer.bucket(b"bucket").unwrap();
     assert!(writer.put(b"", b"value").is_err());
 }
 
 #[test]
-fn keys_longer_than_bbolt_takes_are_written_and_read() {
+fn keys_over_the_bbolt_limit_round_trip() {
     let mut writer = Writer::new(MemoryFile::default()).unwrap();
     writer.bucket(b"bucket").unwrap();
     let key = |length: usize| vec![length.ilog2() as u8; length];
@@ -197,9 +200,9 @@ fn keys_longer_than_bbolt_takes_are_written_and_read() {
         writer.put(&key(length), b"value").unwrap();
     }
     let (file, _) = writer.finish().unwrap();
-    let image = Image::open(file.0.into()).unwrap();
-    image.check().unwrap();
-    let Some(Ok(Item::Bucket(bucket))) = image.root().items().unwrap().next() else {
+    let database = Database::open(file.0.into()).unwrap();
+    database.check().unwrap();
+    let Some(Ok(Item::Bucket(bucket))) = database.root().items().unwrap().next() else {
         panic!("there is a bucket");
     };
     let read = bucket.items().unwrap().map(|item| match item.unwrap() {
@@ -210,7 +213,7 @@ fn keys_longer_than_bbolt_takes_are_written_and_read() {
 }
 
 #[test]
-fn one_damaged_meta_page_is_no_loss() {
+fn one_corrupt_meta_page_is_tolerated() {
     for page in [0, PAGE_SIZE] {
         let mut bytes = MINIMAL.to_vec();
         bytes[page + 20] ^= 1;
@@ -228,21 +231,21 @@ fn one_damaged_meta_page_is_no_loss() {
 }
 
 #[test]
-fn every_damaged_byte_is_found_or_harmless() {
+fn corrupt_byte_is_detected_or_harmless() {
     for at in 0..MINIMAL.len() {
         for flip in [0xff, 0x01, 0x80] {
             let mut bytes = MINIMAL.to_vec();
             bytes[at] ^= flip;
-            devour(&bytes);
-            seal(&mut bytes);
-            devour(&bytes);
+            read_and_check(&bytes);
+            fix_meta_checksums(&mut bytes);
+            read_and_check(&bytes);
         }
     }
 }
 
 #[test]
-fn every_damaged_header_byte_of_a_branch_tree_is_found_or_harmless() {
-    let (good, _) = write(&many(200, 300));
+fn corrupt_page_header_is_detected_or_harmless() {
+    let (good, _) = write(&sample_bucket(200, 300));
     let pages = good.len() / PAGE_SIZE;
     assert!(pages > 15);
     let headers = (0..pages).flat_map(|page| (0..96).map(move |at| page * PAGE_SIZE + at));
@@ -250,14 +253,14 @@ fn every_damaged_header_byte_of_a_branch_tree_is_found_or_harmless() {
         for flip in [0xff, 0x01, 0x02] {
             let mut bytes = good.clone();
             bytes[at] ^= flip;
-            devour(&bytes);
+            read_and_check(&bytes);
         }
     }
 }
 
 #[test]
-fn every_truncation_is_found() {
-    let (good, _) = write(&many(40, 300));
+fn truncation_is_detected() {
+    let (good, _) = write(&sample_bucket(40, 300));
     for length in (0..good.len())
         .step_by(61)
         .chain(good.len() - 3..good.len())
@@ -267,12 +270,12 @@ fn every_truncation_is_found() {
 }
 
 #[test]
-fn preallocated_space_behind_the_image_is_fine() {
+fn trailing_preallocated_space_is_ignored() {
     let mut bytes = MINIMAL.to_vec();
     bytes.extend_from_slice(&[0; 3 * PAGE_SIZE + 7]);
     assert_eq!(read(&bytes).unwrap().len(), 10);
     assert_eq!(
-        Image::open(bytes.into()).unwrap().length(),
+        Database::open(bytes.into()).unwrap().length(),
         MINIMAL.len() as u64
     );
 }
@@ -289,11 +292,11 @@ fn branch_page(bytes: &[u8]) -> usize {
 }
 
 #[test]
-fn branch_that_points_to_itself_ends() {
-    let (mut bytes, _) = write(&many(200, 300));
+fn branch_cycle_is_detected() {
+    let (mut bytes, _) = write(&sample_bucket(200, 300));
     let branch = branch_page(&bytes);
     let id = (branch / PAGE_SIZE) as u64;
-    bytes[branch + PAGE_HEADER + 8..][..8].copy_from_slice(&id.to_le_bytes());
+    bytes[branch + PAGE_HEADER_BYTES + 8..][..8].copy_from_slice(&id.to_le_bytes());
     assert!(
         read(&bytes)
             .unwrap_err()
@@ -309,12 +312,12 @@ fn branch_that_points_to_itself_ends() {
 }
 
 #[test]
-fn child_that_two_branches_share_is_found() {
-    let (mut bytes, _) = write(&many(200, 300));
+fn shared_child_page_is_detected() {
+    let (mut bytes, _) = write(&sample_bucket(200, 300));
     let branch = branch_page(&bytes);
     bytes.copy_within(
-        branch + PAGE_HEADER + 8..branch + PAGE_HEADER + 16,
-        branch + PAGE_HEADER + ELEMENT + 8,
+        branch + PAGE_HEADER_BYTES + 8..branch + PAGE_HEADER_BYTES + 16,
+        branch + PAGE_HEADER_BYTES + ELEMENT_BYTES + 8,
     );
     let error = read(&bytes).unwrap_err().to_string();
     assert!(
@@ -330,13 +333,13 @@ fn child_that_two_branches_share_is_found() {
 }
 
 #[test]
-fn page_that_is_neither_used_nor_free_is_found() {
+fn leaked_page_is_detected() {
     let mut bytes = MINIMAL.to_vec();
     bytes.extend_from_slice(&[0; PAGE_SIZE]);
     for page in [0, PAGE_SIZE] {
-        bytes[page + PAGE_HEADER + 40] = 5;
+        bytes[page + PAGE_HEADER_BYTES + 40] = 5;
     }
-    seal(&mut bytes);
+    fix_meta_checksums(&mut bytes);
     assert!(
         check(&bytes)
             .unwrap_err()
@@ -346,22 +349,22 @@ fn page_that_is_neither_used_nor_free_is_found() {
 
     // The freelist may name it.
     bytes[2 * PAGE_SIZE + 10] = 1;
-    bytes[2 * PAGE_SIZE + PAGE_HEADER] = 4;
+    bytes[2 * PAGE_SIZE + PAGE_HEADER_BYTES] = 4;
     assert_eq!(check(&bytes).unwrap().free, 1);
 
     // Or there is no freelist, and page 2 is free too.
     for page in [0, PAGE_SIZE] {
-        bytes[page + PAGE_HEADER + 32..][..8].fill(0xff);
+        bytes[page + PAGE_HEADER_BYTES + 32..][..8].fill(0xff);
     }
-    seal(&mut bytes);
+    fix_meta_checksums(&mut bytes);
     assert_eq!(check(&bytes).unwrap().free, 2);
 
     // A page cannot be free and in use.
     for page in [0, PAGE_SIZE] {
-        bytes[page + PAGE_HEADER + 32..][..8].copy_from_slice(&2_u64.to_le_bytes());
+        bytes[page + PAGE_HEADER_BYTES + 32..][..8].copy_from_slice(&2_u64.to_le_bytes());
     }
-    seal(&mut bytes);
-    bytes[2 * PAGE_SIZE + PAGE_HEADER] = 3;
+    fix_meta_checksums(&mut bytes);
+    bytes[2 * PAGE_SIZE + PAGE_HEADER_BYTES] = 3;
     assert!(
         check(&bytes)
             .unwrap_err()
@@ -380,13 +383,13 @@ fn other_page_sizes_are_read() {
             .copy_from_slice(&MINIMAL[page * PAGE_SIZE..][..PAGE_SIZE]);
     }
     for page in [0, size] {
-        let meta = &mut bytes[page + PAGE_HEADER..][..META_BYTES];
+        let meta = &mut bytes[page + PAGE_HEADER_BYTES..][..META_BYTES];
         meta[8..12].copy_from_slice(&(size as u32).to_le_bytes());
         let sum = fnv1a(&meta[..56]);
         meta[56..].copy_from_slice(&sum.to_le_bytes());
     }
     assert_eq!(read(&bytes).unwrap(), read(MINIMAL).unwrap());
-    bytes[PAGE_HEADER] ^= 1;
+    bytes[PAGE_HEADER_BYTES] ^= 1;
     assert_eq!(
         read(&bytes).unwrap(),
         read(MINIMAL).unwrap(),
@@ -419,7 +422,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
 
     #[test]
-    fn what_was_written_is_read(buckets in buckets()) {
+    fn arbitrary_buckets_round_trip(buckets in buckets()) {
         let (bytes, written) = write(&buckets);
         prop_assert_eq!(check(&bytes).unwrap(), Pages { used: written.bytes / 4096, free: 0, pairs: written.pairs });
         prop_assert_eq!(&read(&bytes).unwrap(), &buckets);
@@ -427,7 +430,7 @@ proptest! {
     }
 
     #[test]
-    fn random_damage_is_found_or_harmless(
+    fn random_corruption_is_detected_or_harmless(
         buckets in buckets(),
         hits in proptest::collection::vec((any::<proptest::sample::Index>(), any::<[u8; 8]>(), 1..9_usize), 1..6),
     ) {
@@ -437,11 +440,11 @@ proptest! {
             let length = length.min(bytes.len() - at);
             bytes[at..at + length].copy_from_slice(&junk[..length]);
         }
-        devour(&bytes);
+        read_and_check(&bytes);
     }
 
     #[test]
-    fn arbitrary_bytes_are_refused(bytes in proptest::collection::vec(any::<u8>(), 0..9000)) {
+    fn arbitrary_bytes_are_rejected(bytes in proptest::collection::vec(any::<u8>(), 0..9000)) {
         prop_assert!(read(&bytes).is_err());
     }
 }
@@ -453,8 +456,8 @@ fn a_single_key_is_found_in_a_tree_of_any_depth() {
         let pairs = (0..count).map(|number| (key(2 * number + 1), number.to_be_bytes().to_vec()));
         let pairs: Pairs = pairs.collect();
         let (bytes, _) = write(&Buckets::from([(b"key".to_vec(), pairs.clone())]));
-        let image = Image::open(bytes.into()).unwrap();
-        let bucket = image.bucket(b"key").unwrap().unwrap();
+        let database = Database::open(bytes.into()).unwrap();
+        let bucket = database.bucket(b"key").unwrap().unwrap();
         for key in (0..=2 * count).map(key) {
             let found = bucket.get(&key).unwrap();
             assert_eq!(found.as_deref(), pairs.get(&key).map(Vec::as_slice));

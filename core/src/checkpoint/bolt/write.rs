@@ -7,10 +7,10 @@
 use bytes::Bytes;
 
 use super::{
-    BUCKET_HEADER, ELEMENT, FLAG_BRANCH, FLAG_FREELIST, FLAG_LEAF, FLAG_META, ITEM_BUCKET, Meta,
-    Seal,
+    BUCKET_HEADER_BYTES, ELEMENT_BYTES, FLAG_BRANCH, FLAG_FREELIST, FLAG_LEAF, FLAG_META,
+    FileChecksum, ITEM_BUCKET, Meta,
 };
-use super::{PAGE_HEADER, PAGE_SIZE, TXID};
+use super::{PAGE_HEADER_BYTES, PAGE_SIZE, TXID};
 use crate::disk::{Content, DiskError, DiskErrorKind, DiskFile};
 
 /// Finished pages are handed to the disk in writes of about this size.
@@ -56,7 +56,7 @@ impl<F: DiskFile> Writer<F> {
             file,
             buffer: Vec::new(),
             buffer_page: FREELIST_PAGE,
-            next: FREELIST_PAGE,
+            next_page: FREELIST_PAGE,
             sum: crc32fast::Hasher::new(),
         };
         pages.append(&Node::new(FLAG_FREELIST))?;
@@ -92,7 +92,7 @@ impl<F: DiskFile> Writer<F> {
         self.end_bucket()?;
         let root = self.root.finish(&mut self.pages)?;
         let written = Written {
-            bytes: self.pages.next * PAGE_SIZE as u64,
+            bytes: self.pages.next_page * PAGE_SIZE as u64,
             hash: self.hash,
             pairs: self.pairs,
         };
@@ -103,7 +103,7 @@ impl<F: DiskFile> Writer<F> {
         let Some((name, tree)) = self.bucket.take() else {
             return Ok(());
         };
-        let mut value = vec![0; BUCKET_HEADER];
+        let mut value = vec![0; BUCKET_HEADER_BYTES];
         if tree.is_inline() {
             tree.leaf.encode(0, 0, &mut value);
         } else {
@@ -158,7 +158,7 @@ impl Tree {
     ) -> Result<(), DiskError> {
         assert!(self.leaf.last_key() < key, "keys come in order");
         // Two items at least, so that a value a little over half a page does not waste the other half.
-        if self.leaf.elements.len() >= 2 && !self.leaf.has_room(key.len() + value.len()) {
+        if self.leaf.elements.len() >= 2 && !self.leaf.fits(key.len() + value.len()) {
             let page = pages.append(&self.leaf)?;
             let first = self.leaf.first_key().to_vec();
             self.leaf.clear();
@@ -180,7 +180,7 @@ impl Tree {
             self.branches.push(Node::new(FLAG_BRANCH));
         }
         let branch = &mut self.branches[level];
-        if branch.elements.len() >= 3 && !branch.has_room(key.len()) {
+        if branch.elements.len() >= 3 && !branch.fits(key.len()) {
             // The last child moves on, so that no branch ends up with a single one.
             let (moved_key, moved_page) = branch.pop();
             let full = pages.append(branch)?;
@@ -218,13 +218,13 @@ struct Node {
     /// Keys and values, one after the other.
     content: Vec<u8>,
     /// The last key of the page before; empty when there is none.
-    previous: Vec<u8>,
+    previous_key: Vec<u8>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Element {
     /// A leaf item's flags; a branch's child page.
-    number: u64,
+    flags_or_child: u64,
     key_length: usize,
     value_length: usize,
 }
@@ -235,16 +235,16 @@ impl Node {
             flags,
             elements: Vec::new(),
             content: Vec::new(),
-            previous: Vec::new(),
+            previous_key: Vec::new(),
         }
     }
 
     fn size(&self) -> usize {
-        PAGE_HEADER + self.elements.len() * ELEMENT + self.content.len()
+        PAGE_HEADER_BYTES + self.elements.len() * ELEMENT_BYTES + self.content.len()
     }
 
-    fn has_room(&self, content_bytes: usize) -> bool {
-        self.size() + ELEMENT + content_bytes <= FILL_BYTES
+    fn fits(&self, content_bytes: usize) -> bool {
+        self.size() + ELEMENT_BYTES + content_bytes <= FILL_BYTES
     }
 
     fn first_key(&self) -> &[u8] {
@@ -256,7 +256,7 @@ impl Node {
     /// The last key written to this level of the tree; empty when there is none.
     fn last_key(&self) -> &[u8] {
         let Some(last) = self.elements.last() else {
-            return &self.previous;
+            return &self.previous_key;
         };
         let start = self.content.len() - last.value_length - last.key_length;
         &self.content[start..start + last.key_length]
@@ -264,7 +264,7 @@ impl Node {
 
     fn push(&mut self, number: u64, key: &[u8], value: &[u8]) {
         self.elements.push(Element {
-            number,
+            flags_or_child: number,
             key_length: key.len(),
             value_length: value.len(),
         });
@@ -276,11 +276,11 @@ impl Node {
     fn pop(&mut self) -> (Vec<u8>, u64) {
         let last = self.elements.pop().expect("the caller counted");
         let key = self.content.split_off(self.content.len() - last.key_length);
-        (key, last.number)
+        (key, last.flags_or_child)
     }
 
     fn clear(&mut self) {
-        self.previous = self.last_key().to_vec();
+        self.previous_key = self.last_key().to_vec();
         self.elements.clear();
         self.content.clear();
         // One huge value must not hold its memory until the end.
@@ -300,10 +300,10 @@ impl Node {
         let mut content_at = 0;
         for (index, element) in self.elements.iter().enumerate() {
             let position =
-                length((self.elements.len() - index) * ELEMENT + content_at).to_le_bytes();
+                length((self.elements.len() - index) * ELEMENT_BYTES + content_at).to_le_bytes();
             let key_length = length(element.key_length).to_le_bytes();
             if self.flags == FLAG_LEAF {
-                let flags = u32::try_from(element.number).expect("pushed as a u32");
+                let flags = u32::try_from(element.flags_or_child).expect("pushed as a u32");
                 let value_length = length(element.value_length).to_le_bytes();
                 for field in [flags.to_le_bytes(), position, key_length, value_length] {
                     out.extend_from_slice(&field);
@@ -311,7 +311,7 @@ impl Node {
             } else {
                 out.extend_from_slice(&position);
                 out.extend_from_slice(&key_length);
-                out.extend_from_slice(&element.number.to_le_bytes());
+                out.extend_from_slice(&element.flags_or_child.to_le_bytes());
             }
             content_at += element.key_length + element.value_length;
         }
@@ -328,20 +328,20 @@ struct PageWriter<F> {
     /// The first page in the buffer.
     buffer_page: u64,
     /// The next free page.
-    next: u64,
+    next_page: u64,
     /// CRC-32C of all pages that the file has.
     sum: crc32fast::Hasher,
 }
 
 impl<F: DiskFile> PageWriter<F> {
     fn append(&mut self, node: &Node) -> Result<u64, DiskError> {
-        let id = self.next;
+        let id = self.next_page;
         let pages = node.size().div_ceil(PAGE_SIZE);
         let overflow = u32::try_from(pages - 1).expect("values are below 2 GiB");
         let end = self.buffer.len() + pages * PAGE_SIZE;
         node.encode(id, overflow, &mut self.buffer);
         self.buffer.resize(end, 0);
-        self.next += pages as u64;
+        self.next_page += pages as u64;
         if self.buffer.len() >= BUFFER_BYTES {
             self.write_buffer()?;
         }
@@ -352,7 +352,7 @@ impl<F: DiskFile> PageWriter<F> {
         self.file
             .write_at(self.buffer_page * PAGE_SIZE as u64, &self.buffer)?;
         self.sum.update(&self.buffer);
-        self.buffer_page = self.next;
+        self.buffer_page = self.next_page;
         self.buffer.clear();
         self.buffer.shrink_to(2 * BUFFER_BYTES);
         Ok(())
@@ -364,26 +364,26 @@ impl<F: DiskFile> PageWriter<F> {
             page_size: PAGE_SIZE as u32,
             root,
             freelist: FREELIST_PAGE,
-            high_water: self.next,
+            high_water: self.next_page,
             txid: TXID,
         };
-        let seal = Seal {
+        let checksum = FileChecksum {
             sum: self.sum.finalize(),
         };
-        let mut both = Vec::with_capacity(2 * PAGE_SIZE);
+        let mut meta_pages = Vec::with_capacity(2 * PAGE_SIZE);
         for (page, txid) in [(0, TXID), (1, TXID - 1)] {
-            Node::new(FLAG_META).encode(page, 0, &mut both);
-            both.extend_from_slice(
+            Node::new(FLAG_META).encode(page, 0, &mut meta_pages);
+            meta_pages.extend_from_slice(
                 &Meta {
                     txid,
                     ..meta.clone()
                 }
                 .encode(),
             );
-            both.extend_from_slice(&seal.encode());
-            both.resize((page as usize + 1) * PAGE_SIZE, 0);
+            meta_pages.extend_from_slice(&checksum.encode());
+            meta_pages.resize((page as usize + 1) * PAGE_SIZE, 0);
         }
-        self.file.write_at(0, &both)?;
+        self.file.write_at(0, &meta_pages)?;
         Ok(self.file)
     }
 }

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use super::job::{DIRECTORY, PARENT, replace_database};
 use super::schema::Contents;
 use super::temporary::{is_received_snapshot, remove_temporary_files};
-use super::{DATABASE, ImageError, load_noting, snap};
+use super::{DATABASE, DatabaseError, load_with_progress, snap};
 use crate::disk::{
     Content, Disk, DiskError, DiskErrorKind, DiskFile, remove_if_exists, remove_on_error,
 };
@@ -25,7 +25,7 @@ use crate::types::{Index, Term};
 /// What unfinished arrivals begin with; etcd's begin so, too.
 const UNFINISHED_PREFIX: &str = "tmp";
 /// What arrivals that were not installed end with; etcd's as well.
-const ARRIVED_SUFFIX: &str = ".snap.db";
+const RECEIVED_SUFFIX: &str = ".snap.db";
 
 /// A received image, whole and durable, under a name of its own.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,7 +53,7 @@ impl Install {
     }
 
     /// Puts it in the place of the present image, durably.
-    pub fn carry_out<D: Disk>(&self, disk: &mut D) -> Result<(), DiskError> {
+    pub fn commit<D: Disk>(&self, disk: &mut D) -> Result<(), DiskError> {
         if museum::strikes(Bug::LogBeforeImage) {
             return disk.rename(&self.path, DATABASE);
         }
@@ -70,17 +70,17 @@ impl Install {
 
 /// An image that is coming in.
 #[derive(Debug)]
-pub struct Arrival<D: Disk> {
+pub struct SnapshotFileWriter<D: Disk> {
     disk: D,
     file: D::File,
     /// Where it is written.
-    path: String,
+    temporary_path: String,
     /// Where it goes when it is whole.
-    arrived: String,
+    final_path: String,
     length: u64,
 }
 
-impl<D: Disk> Arrival<D> {
+impl<D: Disk> SnapshotFileWriter<D> {
     /// Begins to store an image for this index. No two arrivals of a process have the same number.
     pub fn begin(mut disk: D, index: Index, number: u64) -> Result<Self, DiskError> {
         let is_shared = museum::strikes(Bug::SnapshotsShareFile);
@@ -93,12 +93,12 @@ impl<D: Disk> Arrival<D> {
         disk.sync_directory(PARENT)?;
         let path = format!("{DIRECTORY}/{UNFINISHED_PREFIX}.{number}");
         let file = disk.create(&path, 0)?;
-        let arrived = format!("{DIRECTORY}/{:016x}.{number}{ARRIVED_SUFFIX}", index.0);
+        let final_path = format!("{DIRECTORY}/{:016x}.{number}{RECEIVED_SUFFIX}", index.0);
         Ok(Self {
             disk,
             file,
-            path,
-            arrived,
+            temporary_path: path,
+            final_path,
             length: 0,
         })
     }
@@ -117,52 +117,56 @@ impl<D: Disk> Arrival<D> {
 
     /// Makes it durable. Answers where it lies, and its content.
     pub fn finish(mut self) -> Result<(String, Content), DiskError> {
-        let content = remove_on_error(&mut self.disk, &self.path, |disk| {
+        let content = remove_on_error(&mut self.disk, &self.temporary_path, |disk| {
             self.file.sync()?;
             let content = self.file.content()?;
             drop(self.file);
-            disk.rename(&self.path, &self.arrived).map(|()| content)
+            disk.rename(&self.temporary_path, &self.final_path)
+                .map(|()| content)
         })?;
-        remove_on_error(&mut self.disk, &self.arrived, |disk| {
+        remove_on_error(&mut self.disk, &self.final_path, |disk| {
             disk.sync_directory(DIRECTORY)
         })?;
-        Ok((self.arrived, content))
+        Ok((self.final_path, content))
     }
 
     /// Removes what came.
     pub fn abandon(mut self) -> Result<(), DiskError> {
         drop(self.file);
-        remove_if_exists(&mut self.disk, &self.path)
+        remove_if_exists(&mut self.disk, &self.temporary_path)
     }
 }
 
 /// What is sent to a follower: the present image, and the membership in etcd's old form, which belongs into the message.
-pub fn to_send<D: Disk>(
+pub fn open_snapshot<D: Disk>(
     disk: &mut D,
     index: Index,
     term: Term,
 ) -> Result<(Bytes, Bytes), DiskError> {
-    let image = disk.open(DATABASE)?.read()?;
+    let database = disk.open(DATABASE)?.read()?;
     let snap = format!("{DIRECTORY}/{:016x}-{:016x}.snap", term.0, index.0);
     // Without it only an etcd that is older than 3.7 could not go on.
     let membership = disk.open(&snap).and_then(|file| file.read());
     let membership = membership.ok().and_then(|file| snap::membership(&file));
-    Ok((image, membership.unwrap_or_default()))
+    Ok((database, membership.unwrap_or_default()))
 }
 
 /// Removes a received image of which nothing else is known than where it lies.
-pub fn remove_arrived<D: Disk>(disk: &mut D, path: &str) -> Result<(), DiskError> {
+pub fn remove_received<D: Disk>(disk: &mut D, path: &str) -> Result<(), DiskError> {
     remove_if_exists(disk, path)
 }
 
 /// What a member does with its directory before it reads the image: the log begins after `begin`. Installs what etcd
 /// had received and noted in its log, but not yet put in place; removes what is left of other arrivals.
-pub fn settle<D: Disk>(disk: &mut D, begin: Index) -> Result<(), SettleError> {
+pub fn recover_snapshots<D: Disk>(
+    disk: &mut D,
+    wal_start: Index,
+) -> Result<(), SnapshotRecoveryError> {
     remove_temporary_files(disk)?;
-    let noted = format!("{:016x}{ARRIVED_SUFFIX}", begin.0);
+    let recorded_name = format!("{:016x}{RECEIVED_SUFFIX}", wal_start.0);
     for name in disk.list(DIRECTORY)? {
         let path = format!("{DIRECTORY}/{name}");
-        if name == noted && image_index(disk)? < begin {
+        if name == recorded_name && checkpoint_index(disk)? < wal_start {
             disk.rename(&path, DATABASE)?;
             disk.sync_directory(DIRECTORY)?;
         } else if is_received_snapshot(&name) {
@@ -173,28 +177,29 @@ pub fn settle<D: Disk>(disk: &mut D, begin: Index) -> Result<(), SettleError> {
 }
 
 /// Whether nothing has arrived that could still take the place of the present image.
-pub fn is_settled<D: Disk>(disk: &D) -> Result<bool, DiskError> {
+pub fn has_no_pending_snapshot<D: Disk>(disk: &D) -> Result<bool, DiskError> {
     let names = disk.list(DIRECTORY)?;
     Ok(!names.iter().any(|name| is_received_snapshot(name)))
 }
 
 /// Why the directory cannot be settled.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum SettleError {
+pub enum SnapshotRecoveryError {
     /// The disk refused.
     #[error(transparent)]
     Disk(#[from] DiskError),
     /// The present image is damaged.
     #[error("snap/db: {0}")]
-    Image(#[from] ImageError),
+    Image(#[from] DatabaseError),
 }
 
 /// The applied index of the present image; 0 if there is none.
-fn image_index<D: Disk>(disk: &mut D) -> Result<Index, SettleError> {
+fn checkpoint_index<D: Disk>(disk: &mut D) -> Result<Index, SnapshotRecoveryError> {
     match disk.open(DATABASE) {
         Ok(file) => {
             let mut content = file.content()?;
-            let loaded = load_noting(content.bytes().clone(), |bytes| content.on_read(bytes))?;
+            let loaded =
+                load_with_progress(content.bytes().clone(), |bytes| content.on_read(bytes))?;
             Ok(loaded.contents.consistent_index)
         }
         Err(error) if error.kind == DiskErrorKind::NotFound => Ok(Index(0)),

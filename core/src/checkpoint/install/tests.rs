@@ -1,10 +1,10 @@
 use super::*;
 use crate::checkpoint::bolt::MemoryFile;
 use crate::checkpoint::crash_disk::{CrashDisk, LOSSES, contents};
-use crate::checkpoint::{load, write_image};
+use crate::checkpoint::{load, write_database};
 
-fn image(index: u64) -> Vec<u8> {
-    let (file, _) = write_image(MemoryFile::default(), &contents(index), std::iter::empty())
+fn snapshot_bytes(index: u64) -> Vec<u8> {
+    let (file, _) = write_database(MemoryFile::default(), &contents(index), std::iter::empty())
         .expect("memory takes everything");
     file.0
 }
@@ -18,16 +18,16 @@ fn disk_with(index: u64) -> CrashDisk {
 
 /// What a member does when a snapshot comes and raft takes it.
 fn receive(disk: &CrashDisk, index: u64) -> Result<(), DiskError> {
-    let mut arrival = Arrival::begin(disk.clone(), Index(index), index)?;
-    for part in image(index).chunks(1000) {
-        arrival.write(part)?;
+    let mut writer = SnapshotFileWriter::begin(disk.clone(), Index(index), index)?;
+    for part in snapshot_bytes(index).chunks(1000) {
+        writer.write(part)?;
     }
-    let (path, content) = arrival.finish()?;
+    let (path, content) = writer.finish()?;
     let loaded = load(content.bytes().clone()).expect("it is whole");
-    Install::new(path, &loaded.contents).carry_out(&mut disk.clone())
+    Install::new(path, &loaded.contents).commit(&mut disk.clone())
 }
 
-fn installed(disk: &CrashDisk) -> u64 {
+fn installed_index(disk: &CrashDisk) -> u64 {
     let content = disk.content(DATABASE).expect("an image");
     let loaded = load(content).expect("what has the name is whole");
     loaded.contents.consistent_index.0
@@ -36,100 +36,107 @@ fn installed(disk: &CrashDisk) -> u64 {
 /// What is left of arrivals.
 fn leftovers(disk: &CrashDisk) -> Vec<String> {
     let names = disk.list(DIRECTORY).expect("lists");
-    let is_arrival =
-        |name: &String| name.starts_with(UNFINISHED_PREFIX) || name.ends_with(ARRIVED_SUFFIX);
-    names.into_iter().filter(is_arrival).collect()
+    let is_transfer_file =
+        |name: &String| name.starts_with(UNFINISHED_PREFIX) || name.ends_with(RECEIVED_SUFFIX);
+    names.into_iter().filter(is_transfer_file).collect()
 }
 
 #[test]
-fn power_loss_at_any_step_leaves_the_old_image_or_the_new_one() {
-    let (mut olds, mut news) = (0, 0);
-    for power in 0.. {
+fn install_is_atomic_under_power_loss() {
+    let (mut old_count, mut new_count) = (0, 0);
+    for operations in 0.. {
         let disk = disk_with(10);
-        disk.cut_power_after(power);
+        disk.cut_power_after(operations);
         let crashed = receive(&disk, 300).is_err();
         for loss in LOSSES {
-            let mut disk = disk.after(loss);
-            settle(&mut disk, Index(10)).expect("there is power again");
-            let index = installed(&disk);
+            let mut disk = disk.after_power_loss(loss);
+            recover_snapshots(&mut disk, Index(10)).expect("there is power again");
+            let index = installed_index(&disk);
             assert!(
                 index == 300 || (crashed && index == 10),
-                "step {power}, {loss:?}: {index}"
+                "step {operations}, {loss:?}: {index}"
             );
-            *(if index == 300 { &mut news } else { &mut olds }) += 1;
+            *(if index == 300 {
+                &mut new_count
+            } else {
+                &mut old_count
+            }) += 1;
             let stray = leftovers(&disk);
-            assert!(stray.is_empty(), "step {power}, {loss:?}: {stray:?}");
+            assert!(stray.is_empty(), "step {operations}, {loss:?}: {stray:?}");
             receive(&disk, 301).expect("the next one goes through");
-            assert_eq!(installed(&disk), 301);
+            assert_eq!(installed_index(&disk), 301);
         }
         if !crashed {
             break;
         }
     }
-    assert!(olds > 20 && news > 10, "{olds} old and {news} new images");
+    assert!(
+        old_count > 20 && new_count > 10,
+        "{old_count} old and {new_count} new images"
+    );
 }
 
 #[test]
-fn what_was_abandoned_or_discarded_is_gone() {
+fn abandoned_and_discarded_snapshots_are_removed() {
     let disk = disk_with(10);
-    let mut arrival = Arrival::begin(disk.clone(), Index(20), 1).unwrap();
-    arrival.write(b"half of").unwrap();
-    assert_eq!(arrival.length(), 7);
-    arrival.abandon().unwrap();
+    let mut writer = SnapshotFileWriter::begin(disk.clone(), Index(20), 1).unwrap();
+    writer.write(b"half of").unwrap();
+    assert_eq!(writer.length(), 7);
+    writer.abandon().unwrap();
     assert!(leftovers(&disk).is_empty());
 
-    let mut arrival = Arrival::begin(disk.clone(), Index(20), 2).unwrap();
-    arrival.write(&image(20)).unwrap();
-    let (path, content) = arrival.finish().unwrap();
+    let mut writer = SnapshotFileWriter::begin(disk.clone(), Index(20), 2).unwrap();
+    writer.write(&snapshot_bytes(20)).unwrap();
+    let (path, content) = writer.finish().unwrap();
     assert_eq!(leftovers(&disk).len(), 1);
     let install = Install::new(path, &load(content.bytes().clone()).unwrap().contents);
     assert_eq!(install.index(), Index(20));
     install.discard(&mut disk.clone()).unwrap();
     install.discard(&mut disk.clone()).expect("twice is once");
     assert!(leftovers(&disk).is_empty());
-    assert_eq!(installed(&disk), 10);
+    assert_eq!(installed_index(&disk), 10);
 }
 
 #[test]
-fn a_second_snapshot_takes_nothing_from_the_first() {
+fn concurrent_snapshots_do_not_interfere() {
     let disk = disk_with(10);
-    let arrived = |index, number| {
-        let mut arrival = Arrival::begin(disk.clone(), Index(index), number).unwrap();
-        arrival.write(&image(index)).unwrap();
-        let (path, content) = arrival.finish().unwrap();
+    let received = |index, number| {
+        let mut writer = SnapshotFileWriter::begin(disk.clone(), Index(index), number).unwrap();
+        writer.write(&snapshot_bytes(index)).unwrap();
+        let (path, content) = writer.finish().unwrap();
         Install::new(path, &load(content.bytes().clone()).unwrap().contents)
     };
     // The first waits to be installed when the second comes, is not wanted, and comes again.
-    let first = arrived(20, 1);
-    arrived(30, 2).discard(&mut disk.clone()).unwrap();
-    let second = arrived(30, 3);
-    first.carry_out(&mut disk.clone()).unwrap();
-    assert_eq!(installed(&disk), 20);
-    second.carry_out(&mut disk.clone()).unwrap();
-    assert_eq!(installed(&disk), 30);
+    let first = received(20, 1);
+    received(30, 2).discard(&mut disk.clone()).unwrap();
+    let second = received(30, 3);
+    first.commit(&mut disk.clone()).unwrap();
+    assert_eq!(installed_index(&disk), 20);
+    second.commit(&mut disk.clone()).unwrap();
+    assert_eq!(installed_index(&disk), 30);
     assert!(leftovers(&disk).is_empty());
 }
 
 #[test]
-fn what_etcd_received_and_noted_in_its_log_is_installed_at_the_start() {
-    let arrived = format!("{DIRECTORY}/{:016x}.snap.db", 20);
-    for (noted, expected) in [(20, 20), (10, 10)] {
+fn startup_installs_a_snapshot_that_etcd_recorded_in_its_wal() {
+    let received = format!("{DIRECTORY}/{:016x}.snap.db", 20);
+    for (recorded, expected) in [(20, 20), (10, 10)] {
         let mut disk = disk_with(10);
-        let mut file = disk.create(&arrived, 0).unwrap();
-        file.write_at(0, &image(20)).unwrap();
-        settle(&mut disk, Index(noted)).unwrap();
-        assert_eq!(installed(&disk), expected);
+        let mut file = disk.create(&received, 0).unwrap();
+        file.write_at(0, &snapshot_bytes(20)).unwrap();
+        recover_snapshots(&mut disk, Index(recorded)).unwrap();
+        assert_eq!(installed_index(&disk), expected);
         assert!(leftovers(&disk).is_empty());
     }
 }
 
 #[test]
-fn what_is_sent_is_the_image_with_its_membership() {
+fn open_snapshot_returns_checkpoint_and_membership() {
     let disk = disk_with(10);
-    let (sent, membership) = to_send(&mut disk.clone(), Index(10), Term(2)).unwrap();
-    assert_eq!(sent, image(10));
+    let (sent, membership) = open_snapshot(&mut disk.clone(), Index(10), Term(2)).unwrap();
+    assert_eq!(sent, snapshot_bytes(10));
     let text = String::from_utf8(membership.to_vec()).unwrap();
     assert!(text.contains("/0/members/1/raftAttributes"), "{text}");
-    let (_, unknown) = to_send(&mut disk.clone(), Index(11), Term(2)).unwrap();
+    let (_, unknown) = open_snapshot(&mut disk.clone(), Index(11), Term(2)).unwrap();
     assert!(unknown.is_empty());
 }

@@ -25,15 +25,15 @@ pub(super) const PARENT: &str = "member";
 /// The image.
 pub const DATABASE: &str = "member/snap/db";
 
-const DATABASE_NEXT: &str = "member/snap/db.tmp";
+const DATABASE_TEMPORARY: &str = "member/snap/db.tmp";
 
-const SNAP_NEXT: &str = "member/snap/db.tmp.membership";
+const SNAP_TEMPORARY: &str = "member/snap/db.tmp.membership";
 
 /// How many `.snap` files stay: etcd's `--max-snapshots`.
 const SNAPS_KEPT: usize = 5;
 
 /// Rows taken from the store at a time: it is locked meanwhile.
-const SLICE_ROWS: usize = 1024;
+const BATCH_ROWS: usize = 1024;
 
 /// Everything that a checkpoint needs, pinned at one applied index.
 #[derive(Debug)]
@@ -92,7 +92,7 @@ impl Job {
     }
 
     /// Writes its image into an empty file, and hands that back, not yet synced.
-    pub(super) fn write_image<F: DiskFile>(
+    pub(super) fn write_database<F: DiskFile>(
         &self,
         file: F,
     ) -> Result<(F, Written), CheckpointError> {
@@ -106,25 +106,25 @@ impl Job {
 
     /// Its rows, oldest first.
     pub(crate) fn rows(&self) -> impl Iterator<Item = Result<Row, CheckpointError>> {
-        rows(|from| self.pin.stored_history(from, SLICE_ROWS))
+        rows(|from| self.pin.stored_history(from, BATCH_ROWS))
     }
 }
 
 /// Rows asked for in slices that begin at a revision, and opened one by one; `None` says that the store is no longer the
 /// same.
 fn rows<R: Into<Row>>(
-    mut slice: impl FnMut((i64, i64)) -> Option<Vec<R>>,
+    mut fetch_batch: impl FnMut((i64, i64)) -> Option<Vec<R>>,
 ) -> impl Iterator<Item = Result<Row, CheckpointError>> {
     let mut from = (0, 0);
-    let mut taken = Vec::new().into_iter();
+    let mut batch = Vec::new().into_iter();
     std::iter::from_fn(move || {
-        if taken.len() == 0 {
-            let Some(next) = slice(from) else {
+        if batch.len() == 0 {
+            let Some(next) = fetch_batch(from) else {
                 return Some(Err(CheckpointError::Superseded));
             };
-            taken = next.into_iter();
+            batch = next.into_iter();
         }
-        let row: Row = taken.next()?.into();
+        let row: Row = batch.next()?.into();
         from = (row.main, row.sub + 1);
         Some(Ok(row))
     })
@@ -142,9 +142,9 @@ pub(crate) fn write_checkpoint<D: Disk, E: From<DiskError>>(
     let next = if museum::strikes(Bug::ImageOverwritten) {
         DATABASE
     } else {
-        DATABASE_NEXT
+        DATABASE_TEMPORARY
     };
-    remove_on_error(disk, DATABASE_NEXT, |disk| {
+    remove_on_error(disk, DATABASE_TEMPORARY, |disk| {
         let file = disk.create(next, 0)?;
         let (mut file, Written { bytes, hash, .. }) = schema::write(file, contents, rows)?;
         file.sync()?;
@@ -169,11 +169,11 @@ pub(super) fn replace_database<D: Disk>(
     snap_name: &str,
     snap: &[u8],
 ) -> Result<(), DiskError> {
-    remove_on_error(disk, SNAP_NEXT, |disk| {
-        write_synced(disk, SNAP_NEXT, snap)?;
+    remove_on_error(disk, SNAP_TEMPORARY, |disk| {
+        write_synced(disk, SNAP_TEMPORARY, snap)?;
         disk.rename(next, DATABASE)?;
         disk.sync_directory(DIRECTORY)?;
-        disk.rename(SNAP_NEXT, &format!("{DIRECTORY}/{snap_name}"))?;
+        disk.rename(SNAP_TEMPORARY, &format!("{DIRECTORY}/{snap_name}"))?;
         disk.sync_directory(DIRECTORY)
     })?;
     remove_old_snaps(disk)

@@ -27,7 +27,7 @@ fn write(disk: &CrashDisk, index: u64) -> Result<CheckpointDone, CheckpointError
 }
 
 /// The index of the image, all of whose rows are there; `None` without an image.
-fn whole_image(disk: &CrashDisk) -> Option<u64> {
+fn verified_index(disk: &CrashDisk) -> Option<u64> {
     let loaded = load(disk.content(DATABASE)?).expect("what has the name is whole");
     let index = loaded.contents.consistent_index.0;
     assert_eq!(loaded.contents, contents(index));
@@ -36,7 +36,7 @@ fn whole_image(disk: &CrashDisk) -> Option<u64> {
     Some(index)
 }
 
-fn snap(index: u64) -> String {
+fn snap_path(index: u64) -> String {
     format!("{DIRECTORY}/{}", snap::file_name(&contents(index)))
 }
 
@@ -45,12 +45,12 @@ fn checkpoint_is_durable_when_the_job_ends() {
     let disk = CrashDisk::default();
     let done = write(&disk, 10).unwrap();
     for loss in LOSSES {
-        let disk = disk.after(loss);
-        assert_eq!(whole_image(&disk), Some(10));
-        let image = disk.content(DATABASE).unwrap();
-        assert_eq!((done.index, done.bytes), (Index(10), image.len() as u64));
+        let disk = disk.after_power_loss(loss);
+        assert_eq!(verified_index(&disk), Some(10));
+        let database = disk.content(DATABASE).unwrap();
+        assert_eq!((done.index, done.bytes), (Index(10), database.len() as u64));
         assert_eq!(
-            disk.content(&snap(10)).unwrap(),
+            disk.content(&snap_path(10)).unwrap(),
             snap::encode(&contents(10))
         );
         assert_eq!(disk.list(DIRECTORY).unwrap().len(), 2);
@@ -58,27 +58,27 @@ fn checkpoint_is_durable_when_the_job_ends() {
 }
 
 #[test]
-fn power_loss_at_any_step_leaves_a_whole_image_and_no_snap_before_it() {
+fn power_loss_leaves_an_intact_checkpoint_and_no_premature_snap_file() {
     let mut steps = 0;
-    for power in 0.. {
+    for operations in 0.. {
         let disk = CrashDisk::default();
         write(&disk, 10).unwrap();
-        disk.cut_power_after(power);
+        disk.cut_power_after(operations);
         let crashed = write(&disk, 300).is_err();
         for loss in LOSSES {
-            let disk = disk.after(loss);
-            let index = whole_image(&disk).expect("the first image is durable");
-            assert!(index == 300 || crashed, "step {power}, {loss:?}");
-            if let Some(file) = disk.content(&snap(300)) {
+            let disk = disk.after_power_loss(loss);
+            let index = verified_index(&disk).expect("the first image is durable");
+            assert!(index == 300 || crashed, "step {operations}, {loss:?}");
+            if let Some(file) = disk.content(&snap_path(300)) {
                 assert_eq!(
                     (index, file),
                     (300, snap::encode(&contents(300)).into()),
-                    "step {power}, {loss:?}"
+                    "step {operations}, {loss:?}"
                 );
             }
             // The next start goes on from there, and nothing half-written stays.
             write(&disk, 301).unwrap();
-            assert_eq!(whole_image(&disk), Some(301));
+            assert_eq!(verified_index(&disk), Some(301));
             let names = disk.list(DIRECTORY).unwrap();
             assert!(
                 names
@@ -88,7 +88,7 @@ fn power_loss_at_any_step_leaves_a_whole_image_and_no_snap_before_it() {
             );
         }
         if !crashed {
-            steps = power;
+            steps = operations;
             break;
         }
     }
@@ -96,7 +96,7 @@ fn power_loss_at_any_step_leaves_a_whole_image_and_no_snap_before_it() {
 }
 
 #[test]
-fn five_snap_files_stay() {
+fn newest_five_snap_files_are_retained() {
     let disk = CrashDisk::default();
     for index in 1..=9 {
         write(&disk, index).unwrap();
@@ -104,11 +104,11 @@ fn five_snap_files_stay() {
     let expected: Vec<_> = (5..=9)
         .map(|index| snap::file_name(&contents(index)))
         .collect();
-    assert_eq!(disk.snaps(), expected);
+    assert_eq!(disk.snap_files(), expected);
 }
 
 #[test]
-fn rows_come_in_slices_without_gap_or_repetition() {
+fn batched_rows_have_no_gaps_or_duplicates() {
     let all: Vec<_> = (2..5_000).map(row).collect();
     let slice = |from: (i64, i64)| {
         let start = all.partition_point(|row| (row.main, row.sub) < from);
@@ -118,7 +118,7 @@ fn rows_come_in_slices_without_gap_or_repetition() {
 }
 
 #[test]
-fn replaced_store_ends_the_job_and_spares_the_image() {
+fn replaced_store_aborts_the_job_and_keeps_the_old_checkpoint() {
     let disk = CrashDisk::default();
     write(&disk, 10).unwrap();
     let mut store = Store::new();
@@ -129,11 +129,11 @@ fn replaced_store_ends_the_job_and_spares_the_image() {
         job.write(&mut disk.clone()),
         Err(CheckpointError::Superseded)
     );
-    assert_eq!(whole_image(&disk), Some(10));
+    assert_eq!(verified_index(&disk), Some(10));
 }
 
 #[test]
-fn job_holds_the_store_as_it_was() {
+fn job_is_isolated_from_later_writes_and_compactions() {
     let mut store = Store::new();
     for number in 0..3_000 {
         put(&mut store, &format!("key-{}", number % 1_000));
@@ -146,6 +146,6 @@ fn job_holds_the_store_as_it_was() {
     job.write(&mut disk.clone()).unwrap();
     drop(job);
     let loaded = load(disk.content(DATABASE).unwrap()).unwrap();
-    let mains: Vec<_> = loaded.rows.map(|row| row.unwrap().main).collect();
-    assert_eq!(mains, (2..3_002).collect::<Vec<_>>());
+    let revisions: Vec<_> = loaded.rows.map(|row| row.unwrap().main).collect();
+    assert_eq!(revisions, (2..3_002).collect::<Vec<_>>());
 }

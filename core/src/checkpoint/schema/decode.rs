@@ -12,8 +12,8 @@ use super::encode::hex;
 use super::{
     ConfStateJson, Contents, Downgrade, MemberRecord, REVISION_SEPARATOR, TOMBSTONE, bucket, name,
 };
-use crate::checkpoint::bolt::{Bucket, Image, Item, Items};
-use crate::checkpoint::{ImageError, version};
+use crate::checkpoint::bolt::{Bucket, Database, Item, Items};
+use crate::checkpoint::{DatabaseError, version};
 use crate::mvcc::Row;
 use crate::types::{Index, MemberId, Revision, Term};
 
@@ -24,13 +24,13 @@ pub struct Rows {
 }
 
 impl Iterator for Rows {
-    type Item = Result<Row, ImageError>;
+    type Item = Result<Row, DatabaseError>;
 
     fn next(&mut self) -> Option<Self::Item> {
         let items = self.items.as_mut()?;
         let row = match items.next()? {
             Ok(Item::Pair { key, value }) => row(&key, value),
-            Ok(Item::Bucket(inner)) => Err(nested(bucket::KEY, &inner)),
+            Ok(Item::Bucket(inner)) => Err(nested_bucket_error(bucket::KEY, &inner)),
             Err(error) => Err(error),
         };
         if row.is_err() {
@@ -41,29 +41,31 @@ impl Iterator for Rows {
 }
 
 /// Everything but the rows, which are still to be read.
-pub(in crate::checkpoint) fn read(image: &Image) -> Result<(Contents, Rows), ImageError> {
-    read_buckets(image, |_| true)
+pub(in crate::checkpoint) fn read(database: &Database) -> Result<(Contents, Rows), DatabaseError> {
+    read_buckets(database, |_| true)
 }
 
 /// Only the members, the versions and the Raft position, which are small whatever the size of the
 /// data.
-pub(in crate::checkpoint) fn read_membership(image: &Image) -> Result<Contents, ImageError> {
+pub(in crate::checkpoint) fn read_membership(
+    database: &Database,
+) -> Result<Contents, DatabaseError> {
     let wanted = [
         bucket::CLUSTER,
         bucket::MEMBERS,
         bucket::MEMBERS_REMOVED,
         bucket::META,
     ];
-    Ok(read_buckets(image, |name| wanted.contains(&name))?.0)
+    Ok(read_buckets(database, |name| wanted.contains(&name))?.0)
 }
 
 fn read_buckets(
-    image: &Image,
+    database: &Database,
     is_wanted: impl Fn(&str) -> bool,
-) -> Result<(Contents, Rows), ImageError> {
+) -> Result<(Contents, Rows), DatabaseError> {
     let mut contents = Contents::default();
     let mut rows = Rows { items: None };
-    for item in image.root().items()? {
+    for item in database.root().items()? {
         // A bucket that we do not know is none of etcd's up to 3.7; etcd itself would not look at it.
         let Item::Bucket(bucket) = item? else {
             continue;
@@ -77,7 +79,7 @@ fn read_buckets(
             bucket::ALARM => {
                 contents.alarms = collect(bucket::ALARM, &bucket, |key, _| {
                     let alarm: AlarmMember = message(bucket::ALARM, key, key)?;
-                    named(bucket::ALARM, key, &alarm.encode_to_vec())?;
+                    check_key_matches(bucket::ALARM, key, &alarm.encode_to_vec())?;
                     Ok(alarm)
                 })?;
             }
@@ -106,17 +108,19 @@ fn read_buckets(
     Ok((contents, rows))
 }
 
-fn read_meta(bucket: &Bucket, contents: &mut Contents) -> Result<(), ImageError> {
-    const IN: &str = bucket::META;
-    for pair in pairs(IN, bucket)? {
+fn read_meta(bucket: &Bucket, contents: &mut Contents) -> Result<(), DatabaseError> {
+    const BUCKET: &str = bucket::META;
+    for pair in pairs(BUCKET, bucket)? {
         let (key, value) = pair?;
         match &key[..] {
-            name::CONSISTENT_INDEX => contents.consistent_index = Index(number(IN, &key, &value)?),
-            name::TERM => contents.term = Term(number(IN, &key, &value)?),
-            name::CONF_STATE => {
-                contents.conf_state = json::<ConfStateJson>(IN, &key, &value)?.into()
+            name::CONSISTENT_INDEX => {
+                contents.consistent_index = Index(number(BUCKET, &key, &value)?)
             }
-            name::STORAGE_VERSION => contents.storage_version = Some(text(IN, &key, &value)?),
+            name::TERM => contents.term = Term(number(BUCKET, &key, &value)?),
+            name::CONF_STATE => {
+                contents.conf_state = json::<ConfStateJson>(BUCKET, &key, &value)?.into()
+            }
+            name::STORAGE_VERSION => contents.storage_version = Some(text(BUCKET, &key, &value)?),
             name::SCHEDULED_COMPACT => {
                 contents.scheduled_compact = Some(compact_revision(&key, &value)?)
             }
@@ -129,27 +133,27 @@ fn read_meta(bucket: &Bucket, contents: &mut Contents) -> Result<(), ImageError>
     Ok(())
 }
 
-fn read_auth(bucket: &Bucket, contents: &mut Contents) -> Result<(), ImageError> {
-    const IN: &str = bucket::AUTH;
-    for pair in pairs(IN, bucket)? {
+fn read_auth(bucket: &Bucket, contents: &mut Contents) -> Result<(), DatabaseError> {
+    const BUCKET: &str = bucket::AUTH;
+    for pair in pairs(BUCKET, bucket)? {
         let (key, value) = pair?;
         match &key[..] {
             // etcd takes all but a single 01 for off.
             name::AUTH_ENABLED => contents.auth.enabled = Some(value[..] == [1]),
-            name::AUTH_REVISION => contents.auth.revision = number(IN, &key, &value)?,
+            name::AUTH_REVISION => contents.auth.revision = number(BUCKET, &key, &value)?,
             _ => {}
         }
     }
     Ok(())
 }
 
-fn read_cluster(bucket: &Bucket, contents: &mut Contents) -> Result<(), ImageError> {
-    const IN: &str = bucket::CLUSTER;
-    for pair in pairs(IN, bucket)? {
+fn read_cluster(bucket: &Bucket, contents: &mut Contents) -> Result<(), DatabaseError> {
+    const BUCKET: &str = bucket::CLUSTER;
+    for pair in pairs(BUCKET, bucket)? {
         let (key, value) = pair?;
         match &key[..] {
-            name::CLUSTER_VERSION => contents.cluster_version = Some(text(IN, &key, &value)?),
-            name::DOWNGRADE => contents.downgrade = Some(json::<Downgrade>(IN, &key, &value)?),
+            name::CLUSTER_VERSION => contents.cluster_version = Some(text(BUCKET, &key, &value)?),
+            name::DOWNGRADE => contents.downgrade = Some(json::<Downgrade>(BUCKET, &key, &value)?),
             _ => {}
         }
     }
@@ -157,13 +161,13 @@ fn read_cluster(bucket: &Bucket, contents: &mut Contents) -> Result<(), ImageErr
 }
 
 /// A pair of the `key` bucket.
-pub(crate) fn row(key: &[u8], key_value: Bytes) -> Result<Row, ImageError> {
+pub(crate) fn row(key: &[u8], key_value: Bytes) -> Result<Row, DatabaseError> {
     let tombstone = key.len() == 18;
-    let is_right = (key.len() == 17 || tombstone)
+    let is_valid = (key.len() == 17 || tombstone)
         && key[8] == REVISION_SEPARATOR
         && (!tombstone || key[17] == TOMBSTONE);
-    if !is_right {
-        return Err(ImageError::record(
+    if !is_valid {
+        return Err(DatabaseError::record(
             bucket::KEY,
             key,
             "invalid revision key: expected 8 bytes, '_', 8 bytes, and an optional 't' for a \
@@ -175,7 +179,7 @@ pub(crate) fn row(key: &[u8], key_value: Bytes) -> Result<Row, ImageError> {
     };
     let (main, sub) = (number(0..8), number(9..17));
     if main < 0 || sub < 0 {
-        return Err(ImageError::record(
+        return Err(DatabaseError::record(
             bucket::KEY,
             key,
             "the revision is negative",
@@ -189,24 +193,24 @@ pub(crate) fn row(key: &[u8], key_value: Bytes) -> Result<Row, ImageError> {
     })
 }
 
-fn compact_revision(key: &[u8], value: &[u8]) -> Result<Revision, ImageError> {
+fn compact_revision(key: &[u8], value: &[u8]) -> Result<Revision, DatabaseError> {
     let row = row(value, Bytes::new())
-        .map_err(|_| ImageError::record(bucket::META, key, "the value is not a revision"))?;
+        .map_err(|_| DatabaseError::record(bucket::META, key, "the value is not a revision"))?;
     Ok(Revision(row.main))
 }
 
-fn member(key: &Bytes, value: &Bytes) -> Result<MemberRecord, ImageError> {
+fn member(key: &Bytes, value: &Bytes) -> Result<MemberRecord, DatabaseError> {
     let member: MemberRecord = json(bucket::MEMBERS, key, value)?;
-    named(bucket::MEMBERS, key, &hex(member.id.0))?;
+    check_key_matches(bucket::MEMBERS, key, &hex(member.id.0))?;
     Ok(member)
 }
 
-fn id(bucket: &'static str, key: &[u8]) -> Result<MemberId, ImageError> {
+fn id(bucket: &'static str, key: &[u8]) -> Result<MemberId, DatabaseError> {
     let text = std::str::from_utf8(key).ok();
     let number = text.and_then(|text| u64::from_str_radix(text, 16).ok());
     let id = number
         .filter(|id| hex(*id) == key)
-        .ok_or_else(|| ImageError::record(bucket, key, "expected a hexadecimal member ID"))?;
+        .ok_or_else(|| DatabaseError::record(bucket, key, "expected a hexadecimal member ID"))?;
     Ok(MemberId(id))
 }
 
@@ -215,22 +219,22 @@ fn messages<M: Fields>(
     bucket_name: &'static str,
     bucket: &Bucket,
     name: impl Fn(&M) -> Vec<u8>,
-) -> Result<Vec<M>, ImageError> {
+) -> Result<Vec<M>, DatabaseError> {
     collect(bucket_name, bucket, |key, value| {
         let message = message(bucket_name, key, value)?;
-        named(bucket_name, key, &name(&message))?;
+        check_key_matches(bucket_name, key, &name(&message))?;
         Ok(message)
     })
 }
 
 /// A record under another's name could not be written back, and would hide that other one.
-fn named(bucket: &'static str, key: &[u8], name: &[u8]) -> Result<(), ImageError> {
+fn check_key_matches(bucket: &'static str, key: &[u8], name: &[u8]) -> Result<(), DatabaseError> {
     if key != name {
         let problem = format!(
             "the record's name or ID is {:?}, which does not match its key",
             name.escape_ascii().to_string()
         );
-        return Err(ImageError::record(bucket, key, problem));
+        return Err(DatabaseError::record(bucket, key, problem));
     }
     Ok(())
 }
@@ -238,54 +242,54 @@ fn named(bucket: &'static str, key: &[u8], name: &[u8]) -> Result<(), ImageError
 fn collect<T>(
     name: &'static str,
     bucket: &Bucket,
-    mut of: impl FnMut(&Bytes, &Bytes) -> Result<T, ImageError>,
-) -> Result<Vec<T>, ImageError> {
+    mut decode_pair: impl FnMut(&Bytes, &Bytes) -> Result<T, DatabaseError>,
+) -> Result<Vec<T>, DatabaseError> {
     pairs(name, bucket)?
-        .map(|pair| pair.and_then(|(key, value)| of(&key, &value)))
+        .map(|pair| pair.and_then(|(key, value)| decode_pair(&key, &value)))
         .collect()
 }
 
 fn pairs(
     name: &'static str,
     bucket: &Bucket,
-) -> Result<impl Iterator<Item = Result<(Bytes, Bytes), ImageError>>, ImageError> {
+) -> Result<impl Iterator<Item = Result<(Bytes, Bytes), DatabaseError>>, DatabaseError> {
     Ok(bucket.items()?.map(move |item| match item? {
         Item::Pair { key, value } => Ok((key, value)),
-        Item::Bucket(inner) => Err(nested(name, &inner)),
+        Item::Bucket(inner) => Err(nested_bucket_error(name, &inner)),
     }))
 }
 
-fn nested(name: &'static str, inner: &Bucket) -> ImageError {
-    ImageError::record(
+fn nested_bucket_error(name: &'static str, inner: &Bucket) -> DatabaseError {
+    DatabaseError::record(
         name,
         inner.name(),
         "expected a key-value pair, found a nested bucket",
     )
 }
 
-fn message<M: Fields>(bucket: &'static str, key: &[u8], bytes: &Bytes) -> Result<M, ImageError> {
+fn message<M: Fields>(bucket: &'static str, key: &[u8], bytes: &Bytes) -> Result<M, DatabaseError> {
     // A copy: what is kept of it must not keep the whole image.
     decode(Bytes::copy_from_slice(bytes))
-        .map_err(|error| ImageError::record(bucket, key, error.to_string()))
+        .map_err(|error| DatabaseError::record(bucket, key, error.to_string()))
 }
 
 fn json<T: DeserializeOwned>(
     bucket: &'static str,
     key: &[u8],
     value: &[u8],
-) -> Result<T, ImageError> {
+) -> Result<T, DatabaseError> {
     serde_json::from_slice(value)
-        .map_err(|error| ImageError::record(bucket, key, format!("JSON: {error}")))
+        .map_err(|error| DatabaseError::record(bucket, key, format!("JSON: {error}")))
 }
 
-fn text(bucket: &'static str, key: &[u8], value: &[u8]) -> Result<String, ImageError> {
+fn text(bucket: &'static str, key: &[u8], value: &[u8]) -> Result<String, DatabaseError> {
     String::from_utf8(value.to_vec())
-        .map_err(|_| ImageError::record(bucket, key, "the value is not valid UTF-8"))
+        .map_err(|_| DatabaseError::record(bucket, key, "the value is not valid UTF-8"))
 }
 
-fn number(bucket: &'static str, key: &[u8], value: &[u8]) -> Result<u64, ImageError> {
+fn number(bucket: &'static str, key: &[u8], value: &[u8]) -> Result<u64, DatabaseError> {
     let bytes = value.try_into().map_err(|_| {
-        ImageError::record(
+        DatabaseError::record(
             bucket,
             key,
             format!(

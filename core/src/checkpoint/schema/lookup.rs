@@ -4,8 +4,8 @@ use bytes::Bytes;
 
 use super::encode::revision_bytes;
 use super::{bucket, read};
-use crate::checkpoint::ImageError;
-use crate::checkpoint::bolt::{Bucket, Image};
+use crate::checkpoint::DatabaseError;
+use crate::checkpoint::bolt::{Bucket, Database};
 use crate::types::Index;
 
 /// An image that is not read as a whole, and so not checked: what is found is to be compared with something.
@@ -17,16 +17,16 @@ pub(crate) struct Lookup {
 }
 
 impl Lookup {
-    pub(crate) fn open(bytes: Bytes) -> Result<Self, ImageError> {
-        let image = Image::open(bytes)?;
+    pub(crate) fn open(bytes: Bytes) -> Result<Self, DatabaseError> {
+        let database = Database::open(bytes)?;
         Ok(Self {
-            index: read(&image)?.0.consistent_index,
-            rows: image.bucket(bucket::KEY.as_bytes())?,
+            index: read(&database)?.0.consistent_index,
+            rows: database.bucket(bucket::KEY.as_bytes())?,
         })
     }
 
     /// The encoded `KeyValue` that was put at this revision, unless it is compacted or the way to it is damaged.
-    pub(crate) fn put_at(&self, main: i64, sub: i64) -> Option<Bytes> {
+    pub(crate) fn get_put(&self, main: i64, sub: i64) -> Option<Bytes> {
         let found = self.rows.as_ref()?.get(&revision_bytes(main, sub));
         found.ok().flatten()
     }

@@ -4,28 +4,28 @@ use proptest::prelude::*;
 use quorate_proto::authpb::{Permission, Role, User};
 use quorate_proto::etcdserverpb::AlarmMember;
 
-use super::super::bolt::without_seal;
+use super::super::bolt::without_checksum;
 use super::*;
 use crate::checkpoint::bolt::MemoryFile;
-use crate::checkpoint::{ImageError, STORAGE_VERSION, load, write_image};
+use crate::checkpoint::{DatabaseError, STORAGE_VERSION, load, write_database};
 use crate::mvcc::Row;
 
 const MINIMAL: &[u8] = include_bytes!("../../../tests/data/etcd-formats-min.db");
 
-fn image(contents: &Contents, rows: &[Row]) -> Bytes {
-    write_image(MemoryFile::default(), contents, rows.iter().cloned())
+fn database_bytes(contents: &Contents, rows: &[Row]) -> Bytes {
+    write_database(MemoryFile::default(), contents, rows.iter().cloned())
         .unwrap()
         .0
         .0
         .into()
 }
 
-fn reload(bytes: Bytes) -> Result<(Contents, Vec<Row>), ImageError> {
+fn reload(bytes: Bytes) -> Result<(Contents, Vec<Row>), DatabaseError> {
     let loaded = load(bytes)?;
     Ok((loaded.contents, loaded.rows.collect::<Result<_, _>>()?))
 }
 
-fn full() -> Contents {
+fn full_contents() -> Contents {
     let permission = Permission {
         perm_type: 2,
         key: Bytes::from_static(b"a"),
@@ -113,7 +113,7 @@ fn some_rows() -> Vec<Row> {
 }
 
 #[test]
-fn minimal_image_is_understood_and_reproduced() {
+fn minimal_file_is_decoded_and_reproduced() {
     let (contents, rows) = reload(Bytes::from_static(MINIMAL)).unwrap();
     expect![[r#"
         Contents {
@@ -180,33 +180,36 @@ fn minimal_image_is_understood_and_reproduced() {
         key_value: Bytes::from_static(b"\x0a\x03foo\x10\x02\x18\x02\x20\x01\x2a\x03bar"),
     };
     assert_eq!(rows, [foo]);
-    assert!(without_seal(&image(&contents, &rows)) == MINIMAL);
+    assert!(without_checksum(&database_bytes(&contents, &rows)) == MINIMAL);
 }
 
 #[test]
-fn everything_comes_back() {
-    let (contents, rows) = reload(image(&full(), &some_rows())).unwrap();
-    assert_eq!(contents, full());
+fn all_fields_round_trip() {
+    let (contents, rows) = reload(database_bytes(&full_contents(), &some_rows())).unwrap();
+    assert_eq!(contents, full_contents());
     assert_eq!(rows, some_rows());
     assert_eq!(
-        reload(image(&Contents::default(), &[])).unwrap(),
+        reload(database_bytes(&Contents::default(), &[])).unwrap(),
         (Contents::default(), vec![])
     );
 }
 
 #[test]
-fn order_of_lists_does_not_show_in_the_image() {
-    let mut turned = full();
-    turned.leases.reverse();
-    turned.alarms.reverse();
-    turned.members.reverse();
-    assert_eq!(image(&turned, &[]), image(&full(), &[]));
+fn encoding_is_independent_of_list_order() {
+    let mut reversed = full_contents();
+    reversed.leases.reverse();
+    reversed.alarms.reverse();
+    reversed.members.reverse();
+    assert_eq!(
+        database_bytes(&reversed, &[]),
+        database_bytes(&full_contents(), &[])
+    );
 }
 
 #[test]
-fn json_is_etcds() {
+fn json_matches_etcd() {
     let text = |json: Vec<u8>| String::from_utf8(json).unwrap();
-    let mut member = full().members[1].clone();
+    let mut member = full_contents().members[1].clone();
     assert_eq!(
         text(member.to_json()),
         r#"{"id":171,"peerURLs":["http://b:1","http://b:2"],"isLearner":true,"name":"b","clientURLs":["http://b:3"]}"#
@@ -245,42 +248,42 @@ fn json_is_etcds() {
 }
 
 #[test]
-fn versions_that_etcd_refuses_are_refused_in_its_words() {
-    let refusal = |version: &str| {
+fn unsupported_versions_are_rejected_with_etcd_messages() {
+    let rejection = |version: &str| {
         let contents = Contents {
             storage_version: Some(version.to_owned()),
             ..Contents::default()
         };
-        reload(image(&contents, &[]))
+        reload(database_bytes(&contents, &[]))
             .err()
             .map(|error| error.to_string())
     };
-    let refused = |words: &str| Some(words.to_owned());
+    let rejected = |message: &str| Some(message.to_owned());
     for fine in ["3.5.0", "3.6.0", "3.7.0", "3.7.4-alpha.0"] {
-        assert_eq!(refusal(fine), None, "{fine}");
+        assert_eq!(rejection(fine), None, "{fine}");
     }
     assert_eq!(
-        refusal("3.8.0"),
-        refused("version \"3.8.0\" is not supported")
+        rejection("3.8.0"),
+        rejected("version \"3.8.0\" is not supported")
     );
     assert_eq!(
-        refusal("3.3.9"),
-        refused("version \"3.4.0\" is not supported")
+        rejection("3.3.9"),
+        rejected("version \"3.4.0\" is not supported")
     );
     assert_eq!(
-        refusal("4.0.0"),
-        refused("changing major storage version is not supported")
+        rejection("4.0.0"),
+        rejected("changing major storage version is not supported")
     );
     for junk in ["", "3", "3.7", "3.7.x", "3.7.0.1", "v3.7.0"] {
         assert!(
-            matches!(refusal(junk), Some(text) if text.contains("is not a version")),
+            matches!(rejection(junk), Some(text) if text.contains("is not a version")),
             "{junk}"
         );
     }
 }
 
 /// An image of one bucket with one pair.
-fn single(bucket: &str, key: &[u8], value: &[u8]) -> Bytes {
+fn single_pair_database(bucket: &str, key: &[u8], value: &[u8]) -> Bytes {
     let mut writer = crate::checkpoint::bolt::Writer::new(MemoryFile::default()).unwrap();
     writer.bucket(bucket.as_bytes()).unwrap();
     writer.put(key, value).unwrap();
@@ -288,44 +291,49 @@ fn single(bucket: &str, key: &[u8], value: &[u8]) -> Bytes {
 }
 
 #[test]
-fn records_that_mean_nothing_are_refused_by_name() {
-    let refused =
-        |bucket: &'static str, key: &[u8], value: &[u8]| match reload(single(bucket, key, value)) {
-            Err(ImageError::Record { bucket: found, .. }) => found == bucket,
-            _ => false,
-        };
-    assert!(refused("key", b"short", b""));
-    assert!(refused("key", b"\0\0\0\0\0\0\0\x02-\0\0\0\0\0\0\0\0", b""));
-    assert!(refused("key", b"\0\0\0\0\0\0\0\x02_\0\0\0\0\0\0\0\0x", b""));
-    assert!(refused(
+fn invalid_records_are_rejected_with_their_bucket_name() {
+    let rejected = |bucket: &'static str, key: &[u8], value: &[u8]| match reload(
+        single_pair_database(bucket, key, value),
+    ) {
+        Err(DatabaseError::Record { bucket: found, .. }) => found == bucket,
+        _ => false,
+    };
+    assert!(rejected("key", b"short", b""));
+    assert!(rejected("key", b"\0\0\0\0\0\0\0\x02-\0\0\0\0\0\0\0\0", b""));
+    assert!(rejected(
+        "key",
+        b"\0\0\0\0\0\0\0\x02_\0\0\0\0\0\0\0\0x",
+        b""
+    ));
+    assert!(rejected(
         "key",
         b"\xff\0\0\0\0\0\0\x02_\0\0\0\0\0\0\0\0",
         b""
     ));
-    assert!(refused("meta", b"consistent_index", b"1"));
-    assert!(refused("meta", b"confState", b"{"));
-    assert!(refused("meta", b"storageVersion", b"\xff"));
-    assert!(refused("meta", b"scheduledCompactRev", b"5"));
-    assert!(refused("auth", b"authRevision", b""));
-    assert!(refused("cluster", b"downgrade", b"no"));
-    assert!(refused("lease", b"00000000", b"\xff"));
-    assert!(refused("authUsers", b"root", b"\xff"));
-    assert!(refused("authRoles", b"root", b"\x0a\x7froot"));
-    assert!(refused("alarm", b"\xff", b""));
-    assert!(refused("members", b"+1", br#"{"id":1}"#));
-    assert!(refused("members", b"2", br#"{"id":1}"#));
-    assert!(refused("members_removed", b"xyz", b""));
-    assert!(refused("members_removed", b"0a", b""));
-    assert!(refused("lease", b"\0\0\0\0\0\0\0\x02", b"\x08\x01"));
-    assert!(refused("authUsers", b"mallory", b"\x0a\x04root"));
-    assert!(refused("authRoles", b"reader", b"\x0a\x04root"));
-    assert!(refused("alarm", b"\x10\x01\x08\x01", b""));
-    assert!(reload(single("unknown", b"key", b"value")).is_ok());
+    assert!(rejected("meta", b"consistent_index", b"1"));
+    assert!(rejected("meta", b"confState", b"{"));
+    assert!(rejected("meta", b"storageVersion", b"\xff"));
+    assert!(rejected("meta", b"scheduledCompactRev", b"5"));
+    assert!(rejected("auth", b"authRevision", b""));
+    assert!(rejected("cluster", b"downgrade", b"no"));
+    assert!(rejected("lease", b"00000000", b"\xff"));
+    assert!(rejected("authUsers", b"root", b"\xff"));
+    assert!(rejected("authRoles", b"root", b"\x0a\x7froot"));
+    assert!(rejected("alarm", b"\xff", b""));
+    assert!(rejected("members", b"+1", br#"{"id":1}"#));
+    assert!(rejected("members", b"2", br#"{"id":1}"#));
+    assert!(rejected("members_removed", b"xyz", b""));
+    assert!(rejected("members_removed", b"0a", b""));
+    assert!(rejected("lease", b"\0\0\0\0\0\0\0\x02", b"\x08\x01"));
+    assert!(rejected("authUsers", b"mallory", b"\x0a\x04root"));
+    assert!(rejected("authRoles", b"reader", b"\x0a\x04root"));
+    assert!(rejected("alarm", b"\x10\x01\x08\x01", b""));
+    assert!(reload(single_pair_database("unknown", b"key", b"value")).is_ok());
 }
 
 #[test]
-fn image_without_auth_revision_has_the_first() {
-    let (contents, _) = reload(single("auth", b"authEnabled", &[0])).unwrap();
+fn missing_auth_revision_defaults_to_one() {
+    let (contents, _) = reload(single_pair_database("auth", b"authEnabled", &[0])).unwrap();
     assert_eq!(
         (contents.auth.enabled, contents.auth.revision),
         (Some(false), 1)
@@ -387,8 +395,8 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 48, ..ProptestConfig::default() })]
 
     #[test]
-    fn any_contents_come_back(contents in contents()) {
-        let (mut read, rows) = reload(image(&contents, &[])).unwrap();
+    fn arbitrary_contents_round_trip(contents in contents()) {
+        let (mut read, rows) = reload(database_bytes(&contents, &[])).unwrap();
         // Members stand in the order of their hexadecimal names.
         read.members.sort_by_key(|member| member.id);
         read.members_removed.sort_unstable();
@@ -397,7 +405,7 @@ proptest! {
     }
 
     #[test]
-    fn damaged_contents_are_refused_or_read(at in 0..16_384_usize, junk in any::<u8>()) {
+    fn corrupt_contents_never_panic(at in 0..16_384_usize, junk in any::<u8>()) {
         let mut bytes = MINIMAL.to_vec();
         bytes[at] = junk;
         // Whatever comes of it, it comes.

@@ -121,7 +121,7 @@ pub(crate) struct Attributes {
 }
 
 impl Attributes {
-    pub(crate) fn of(member: &MemberRecord) -> Self {
+    pub(crate) fn from_member(member: &MemberRecord) -> Self {
         Self {
             name: member.name.clone(),
             client_urls: member.client_urls.clone(),
@@ -148,7 +148,7 @@ fn v2_store(contents: &Contents) -> V2Store {
         };
         store.create(&["0", "members", &id, "raftAttributes"], to_go_json(&raft));
         if !member.client_urls.is_empty() {
-            let attributes = Attributes::of(member);
+            let attributes = Attributes::from_member(member);
             store.create(
                 &["0", "members", &id, "attributes"],
                 to_go_json(&attributes),

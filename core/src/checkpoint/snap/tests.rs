@@ -43,7 +43,7 @@ fn name_is_term_and_index_in_hexadecimal() {
 }
 
 #[test]
-fn frame_is_etcds() {
+fn framing_matches_etcd() {
     let snapshot = raftpb::Snapshot::new(
         5,
         2,
@@ -57,7 +57,7 @@ fn frame_is_etcds() {
 }
 
 #[test]
-fn membership_stands_in_the_tree_of_the_v2_store() {
+fn membership_is_encoded_as_a_v2_store_tree() {
     let file = snappb::Snapshot::decode(&encode(&contents())[..]).unwrap();
     assert_eq!(file.crc, crc32c::crc32c(&file.data));
     let snapshot = raftpb::Snapshot::decode(file.data).unwrap();

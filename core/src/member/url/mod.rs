@@ -72,8 +72,8 @@ impl Url {
     pub fn parse(text: &str) -> Result<Self, String> {
         let text = text.trim();
         let (locator, fragment) = text.split_once('#').unwrap_or((text, ""));
-        let misread = |reason: String| format!("parse {locator:?}: {reason}");
-        let parts = Parts::split(locator).map_err(misread)?;
+        let parse_error = |reason: String| format!("parse {locator:?}: {reason}");
+        let parts = Parts::split(locator).map_err(parse_error)?;
         let fragment = canonical(fragment, Part::Fragment)
             .map_err(|reason| format!("parse {text:?}: {reason}"))?;
         let scheme = Scheme::ALL
@@ -93,7 +93,7 @@ impl Url {
             // Go takes it, but no host can be reached there.
             let number = if port.is_empty() { Ok(0) } else { port.parse() };
             let number = number.map_err(|_| {
-                misread(format!("invalid port {:?} after host", format!(":{port}")))
+                parse_error(format!("invalid port {:?} after host", format!(":{port}")))
             })?;
             (host, number)
         };
@@ -216,8 +216,8 @@ impl<'a> Parts<'a> {
                 .rsplit_once('@')
                 .map_or((None, authority), |(user, host)| (Some(user), host));
             parts.has_authority = true;
-            parts.host = read_host(host, &parts.scheme)?;
-            parts.user = user.map(read_user).transpose()?.unwrap_or_default();
+            parts.host = parse_host(host, &parts.scheme)?;
+            parts.user = user.map(parse_userinfo).transpose()?.unwrap_or_default();
             parts.path = path;
         }
         unescape(parts.path, Part::Path)?;
@@ -270,12 +270,12 @@ impl<'a> Parts<'a> {
 
 /// The scheme, which may be missing, and what follows it.
 fn split_scheme(text: &str) -> Result<(&str, &str), String> {
-    let is_letter = |c: char| c.is_ascii_alphanumeric() || matches!(c, '+' | '-' | '.');
+    let is_scheme_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '+' | '-' | '.');
     match text.split_once(':') {
         Some(("", _)) => Err("missing protocol scheme".to_owned()),
         Some((scheme, rest))
             if scheme.starts_with(|c: char| c.is_ascii_alphabetic())
-                && scheme.chars().all(is_letter) =>
+                && scheme.chars().all(is_scheme_char) =>
         {
             Ok((scheme, rest))
         }
@@ -284,28 +284,28 @@ fn split_scheme(text: &str) -> Result<(&str, &str), String> {
 }
 
 /// User and password, as they are printed.
-fn read_user(text: &str) -> Result<String, String> {
+fn parse_userinfo(text: &str) -> Result<String, String> {
     let is_valid = |c: char| c.is_ascii_alphanumeric() || "-._:~!$&'()*+,;=%@".contains(c);
     if !text.chars().all(is_valid) {
         return Err("net/url: invalid userinfo".to_owned());
     }
-    let printed = text.splitn(2, ':').map(|word| {
-        let word = unescape(word, Part::User)?;
-        Ok(escape(&word, Part::User).into_owned())
+    let printed = text.splitn(2, ':').map(|component| {
+        let component = unescape(component, Part::User)?;
+        Ok(escape(&component, Part::User).into_owned())
     });
     let printed = printed.collect::<Result<Vec<_>, String>>()?;
     Ok(format!("{}@", printed.join(":")))
 }
 
 /// Host and port, without escapes.
-fn read_host(text: &str, scheme: &str) -> Result<Vec<u8>, String> {
+fn parse_host(text: &str, scheme: &str) -> Result<Vec<u8>, String> {
     if let Some(bracket) = text.rfind('[') {
         if bracket > 0 {
             return Err("invalid IP-literal".to_owned());
         }
         let (address, port) = text[1..].rsplit_once(']').ok_or("missing ']' in host")?;
         check_port(port)?;
-        let address = read_address(address)?;
+        let address = parse_ipv6(address)?;
         return Ok([b"[", address.as_slice(), b"]", port.as_bytes()].concat());
     }
     // Two colons in a host are an IPv6 address without its brackets.
@@ -319,26 +319,26 @@ fn read_host(text: &str, scheme: &str) -> Result<Vec<u8>, String> {
 }
 
 /// An IPv6 address, perhaps with a zone, which stands behind an escaped `%`.
-fn read_address(text: &str) -> Result<Vec<u8>, String> {
+fn parse_ipv6(text: &str) -> Result<Vec<u8>, String> {
     let (address, zone) = text.split_at(text.find("%25").unwrap_or(text.len()));
-    let mut whole = unescape(address, Part::Host)?;
-    whole.extend(unescape(zone, Part::Zone)?);
-    let text = String::from_utf8_lossy(&whole);
+    let mut decoded = unescape(address, Part::Host)?;
+    decoded.extend(unescape(zone, Part::Zone)?);
+    let text = String::from_utf8_lossy(&decoded);
     let (address, zone) = text
         .split_once('%')
         .map_or((&*text, None), |(address, zone)| (address, Some(zone)));
-    let refused = |reason: &str| format!("invalid host: ParseAddr({text:?}): {reason}");
+    let invalid_host = |reason: &str| format!("invalid host: ParseAddr({text:?}): {reason}");
     if address.parse::<std::net::Ipv4Addr>().is_ok() {
         return Err("invalid IP-literal".to_owned());
     }
     // Go takes a zone in other letters, prints it with escapes, and then cannot read what it has printed.
-    if address.parse::<Ipv6Addr>().is_err() || !whole.is_ascii() {
-        return Err(refused("unable to parse IP"));
+    if address.parse::<Ipv6Addr>().is_err() || !decoded.is_ascii() {
+        return Err(invalid_host("unable to parse IP"));
     }
     if zone == Some("") {
-        return Err(refused("zone must be a non-empty string"));
+        return Err(invalid_host("zone must be a non-empty string"));
     }
-    Ok(whole)
+    Ok(decoded)
 }
 
 /// Nothing, or a colon and digits.

@@ -3,7 +3,7 @@ use serde::Deserialize;
 use super::*;
 
 /// What etcd 3.7.4 makes of URLs as people mistype them: `types.NewURLs`, one object a line.
-const BY_ETCD: &str = include_str!("../../../tests/data/urls.jsonl");
+const ETCD_RESULTS: &str = include_str!("../../../tests/data/urls.jsonl");
 
 #[derive(Deserialize)]
 struct Row {
@@ -13,19 +13,19 @@ struct Row {
 }
 
 #[test]
-fn what_go_refuses_is_refused_and_the_rest_is_printed_as_go_prints_it() {
-    let mut refused = 0;
-    for row in BY_ETCD.lines() {
+fn parsing_and_formatting_match_go() {
+    let mut rejected = 0;
+    for row in ETCD_RESULTS.lines() {
         let row: Row = serde_json::from_str(row).expect("the table is JSON");
         let printed = Url::parse(&row.url).map(|url| url.to_string());
-        refused += usize::from(printed.is_err());
+        rejected += usize::from(printed.is_err());
         assert_eq!(printed.ok(), row.printed, "{:?}", row.url);
         // What a member stores is read again by each etcd that starts.
-        let again = row.printed.as_deref().map(Url::parse);
-        let again = again.transpose().expect("it is a URL");
-        assert_eq!(again.map(|url| url.to_string()), row.printed);
+        let reparsed = row.printed.as_deref().map(Url::parse);
+        let reparsed = reparsed.transpose().expect("it is a URL");
+        assert_eq!(reparsed.map(|url| url.to_string()), row.printed);
     }
-    assert!(refused > 100, "{refused}");
+    assert!(rejected > 100, "{rejected}");
 }
 
 #[test]
@@ -50,7 +50,7 @@ fn a_url_prints_as_it_was_written() {
 }
 
 #[test]
-fn a_socket_is_where_etcd_looks_for_it() {
+fn unix_socket_path_matches_etcd() {
     for (text, path) in [
         ("unix:/run/etcd.sock", "/run/etcd.sock"),
         ("unix:///run/a%20b", "/run/a b"),
@@ -63,7 +63,7 @@ fn a_socket_is_where_etcd_looks_for_it() {
 }
 
 #[test]
-fn what_surrounds_host_and_port_is_kept_but_not_dialled() {
+fn userinfo_query_and_fragment_are_kept_but_not_dialed() {
     let url = Url::parse("http://user:word@a:1?x#y").unwrap();
     assert_eq!(url.to_string(), "http://user:word@a:1?x#y");
     assert_eq!(url.address(), "a:1");
@@ -75,7 +75,7 @@ fn what_surrounds_host_and_port_is_kept_but_not_dialled() {
 }
 
 #[test]
-fn bad_urls_are_refused_in_etcds_words() {
+fn invalid_urls_get_etcds_error_messages() {
     for (text, want) in [
         ("foo", "URL scheme must be http, https, unix, or unixs: foo"),
         (

@@ -12,26 +12,26 @@
 //!         bases    for each packed row                             shared among the versions of a key
 //! ```
 
-pub(super) mod dense;
-pub(super) mod held;
-pub(super) mod repack;
-mod rot;
+pub(super) mod batch;
+mod bit_rot;
+pub(super) mod incompressible;
+pub(super) mod rewrite;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use self::dense::Waiting;
-use super::compression::{Base, Dictionary};
-use super::packed::{self, Stored};
+use self::incompressible::OffloadQueue;
+use super::codec::{Base, Dictionary};
 use super::record::{self, Fields};
+use super::stored_record::{self, StoredRecord};
 use crate::types::Index;
 
 /// A chunk is sealed when the next record would make it longer.
 const CHUNK_BYTES: usize = if cfg!(test) { 2 << 10 } else { 256 << 10 };
 /// A record this long gets a chunk of its own, so that little of a chunk is ever left unused.
-pub(super) const LONE_RECORD_BYTES: usize = if cfg!(test) { 256 } else { 32 << 10 };
+pub(super) const LARGE_RECORD_BYTES: usize = if cfg!(test) { 256 } else { 32 << 10 };
 /// Bits of a location that say which row of its chunk it is.
 const SLOT_BITS: u32 = 10;
 /// Rows of a chunk: with records of 256 bytes and more it is the bytes that fill it.
@@ -58,8 +58,8 @@ impl Location {
             "the in-memory store is full: it has reached its limit of {chunk} chunks"
         );
         assert!(slot < CHUNK_ROWS_MAX, "slot {slot} of chunk {chunk}");
-        let place = (chunk as u32) << SLOT_BITS | slot as u32;
-        Self(place | if tombstone { TOMBSTONE } else { 0 })
+        let bits = (chunk as u32) << SLOT_BITS | slot as u32;
+        Self(bits | if tombstone { TOMBSTONE } else { 0 })
     }
 
     pub(super) fn chunk(self) -> usize {
@@ -115,7 +115,7 @@ impl Header {
 #[derive(Debug)]
 enum Data {
     Filling(Vec<u8>),
-    Sealed(Bytes),
+    Frozen(Bytes),
 }
 
 #[derive(Debug)]
@@ -125,7 +125,7 @@ struct Chunk {
     /// By slot; rows without one, or beyond the end, are not packed.
     bases: Vec<Option<Arc<Base>>>,
     /// Bytes of values that its rows borrow. They fill it as if they were here, where packing may bring them.
-    borrowed_bytes: usize,
+    file_backed_bytes: usize,
     /// Rows that the history still holds; at zero the chunk goes.
     rows: usize,
     /// Bytes of the rows that the running compaction keeps.
@@ -136,14 +136,14 @@ struct Chunk {
     /// The entries of the log that put its first row and its last; 0 if the rows came another way.
     entries: (Index, Index),
     /// Whether it has long values that do not compress, here or in a file.
-    is_dense: bool,
+    is_incompressible: bool,
 }
 
 impl Chunk {
     fn bytes(&self) -> &[u8] {
         match &self.data {
             Data::Filling(bytes) => bytes,
-            Data::Sealed(bytes) => bytes,
+            Data::Frozen(bytes) => bytes,
         }
     }
 
@@ -159,14 +159,14 @@ impl Chunk {
         self.headers[slot].offset()..end
     }
 
-    fn seal(&mut self) {
+    fn freeze(&mut self) {
         if let Data::Filling(bytes) = &mut self.data {
             let mut bytes = std::mem::take(bytes);
             if bytes.len() < bytes.capacity() / 8 * 7 {
                 // Tiny records fill the headers first.
                 bytes.shrink_to_fit();
             }
-            self.data = Data::Sealed(Bytes::from(bytes));
+            self.data = Data::Frozen(Bytes::from(bytes));
             self.headers.shrink_to_fit();
         }
     }
@@ -177,25 +177,25 @@ impl Chunk {
 pub(super) struct Arena {
     /// A gone chunk leaves `None`, to be filled again.
     chunks: Vec<Option<Chunk>>,
-    gone: Vec<usize>,
+    free_slots: Vec<usize>,
     /// The chunk of each lane that is being filled.
     filling: [Option<usize>; 2],
     /// Rows of the chunk of each lane that was filled last: its next one will have about as many.
     filled_rows: [usize; 2],
     /// Chunks that were sealed and not looked at since, oldest first, with their lengths. Some may be gone.
-    unpacked: VecDeque<(usize, usize)>,
+    compression_queue: VecDeque<(usize, usize)>,
     /// The sum of these lengths.
-    unpacked_bytes: usize,
+    backlog_bytes: usize,
     /// Sealed chunks that borrow values, likewise. They take next to no memory, so that no writer waits for them.
-    borrowing: VecDeque<usize>,
+    file_backed_queue: VecDeque<usize>,
     /// Chunks with values in memory that a file could lend.
-    waiting: Waiting,
+    offload_queue: OffloadQueue,
     /// The entry of the log that new rows come from; 0 if they do not.
     pub(super) entry: Index,
     /// What new bases are compressed with.
     pub(super) dictionary: Option<Arc<Dictionary>>,
     /// Whether any record was ever packed.
-    pub(super) has_packed: bool,
+    pub(super) has_out_of_line_values: bool,
 }
 
 impl Arena {
@@ -224,14 +224,19 @@ impl Arena {
     }
 
     /// Adds a row whose record is made. A long one gets a chunk of its own, and is not copied.
-    pub(super) fn append_stored(&mut self, lane: Lane, row: NewRow, record: Stored) -> Location {
-        let Stored { bytes, base } = record;
-        let borrowed = base.as_ref().filter(|base| base.is_borrowed());
-        let borrowed_bytes = borrowed.map_or(0, |base| base.value_len());
-        let len = bytes.len() + borrowed_bytes;
-        let is_lone = len >= LONE_RECORD_BYTES;
-        let location = if is_lone {
-            let number = self.place(Chunk::new(Data::Sealed(bytes), row.main));
+    pub(super) fn append_stored(
+        &mut self,
+        lane: Lane,
+        row: NewRow,
+        record: StoredRecord,
+    ) -> Location {
+        let StoredRecord { bytes, base } = record;
+        let file_backed = base.as_ref().filter(|base| base.is_file_backed());
+        let file_backed_bytes = file_backed.map_or(0, |base| base.value_len());
+        let len = bytes.len() + file_backed_bytes;
+        let is_large = len >= LARGE_RECORD_BYTES;
+        let location = if is_large {
+            let number = self.insert_chunk(Chunk::new(Data::Frozen(bytes), row.main));
             let entry = self.entry_of(lane);
             let chunk = self.chunks[number].as_mut().expect("just placed");
             chunk.headers.reserve_exact(1);
@@ -240,15 +245,15 @@ impl Arena {
             self.append(lane, row, len, |out| out.extend_from_slice(&bytes))
         };
         if base.is_some() {
-            self.has_packed = true;
+            self.has_out_of_line_values = true;
             let chunk = self.chunk_mut(location);
-            chunk.is_dense |= base.as_ref().is_some_and(|base| base.is_lent());
+            chunk.is_incompressible |= base.as_ref().is_some_and(|base| base.is_offloaded());
             chunk.bases.resize(location.slot(), None);
             chunk.bases.push(base);
-            chunk.borrowed_bytes += borrowed_bytes;
+            chunk.file_backed_bytes += file_backed_bytes;
         }
-        if is_lone {
-            self.on_sealed(location.chunk());
+        if is_large {
+            self.on_frozen(location.chunk());
         }
         location
     }
@@ -260,13 +265,14 @@ impl Arena {
         }
     }
 
-    fn on_sealed(&mut self, number: usize) {
+    fn on_frozen(&mut self, number: usize) {
         let chunk = self.chunks[number].as_ref().expect("just sealed");
-        if chunk.borrowed_bytes > 0 {
-            return self.borrowing.push_back(number);
+        if chunk.file_backed_bytes > 0 {
+            return self.file_backed_queue.push_back(number);
         }
-        self.unpacked.push_back((number, chunk.bytes().len()));
-        self.unpacked_bytes += chunk.bytes().len();
+        self.compression_queue
+            .push_back((number, chunk.bytes().len()));
+        self.backlog_bytes += chunk.bytes().len();
     }
 
     fn base(&self, location: Location) -> Option<&Arc<Base>> {
@@ -280,19 +286,19 @@ impl Arena {
     }
 
     /// The record as a view that outlives the lock.
-    pub(super) fn share(&self, location: Location) -> Stored {
+    pub(super) fn share(&self, location: Location) -> StoredRecord {
         let chunk = self.chunk(location);
         let range = chunk.range(location.slot());
         let bytes = match &chunk.data {
             Data::Filling(bytes) => Bytes::copy_from_slice(&bytes[range]),
-            Data::Sealed(bytes) => bytes.slice(range),
+            Data::Frozen(bytes) => bytes.slice(range),
         };
         let base = chunk.base(location.slot()).cloned();
-        Stored { bytes, base }
+        StoredRecord { bytes, base }
     }
 
     /// The records of many rows, which lie anywhere.
-    pub(super) fn share_all(&self, rows: &[Location], records: &mut Vec<Stored>) {
+    pub(super) fn share_all(&self, rows: &[Location], records: &mut Vec<StoredRecord>) {
         if rows.len() > 1 {
             // The processor cannot fetch them side by side across the counting of references below.
             self.prefetch(rows.iter().copied());
@@ -316,15 +322,15 @@ impl Arena {
     }
 
     /// The fields of a record but its value.
-    pub(super) fn numbers(&self, location: Location) -> Fields {
-        packed::fields(self.stored(location), self.base(location).is_some())
+    pub(super) fn metadata(&self, location: Location) -> Fields {
+        stored_record::fields(self.stored(location), self.base(location).is_some())
     }
 
     /// The length of the record.
     pub(super) fn record_len(&self, location: Location) -> usize {
         let stored = self.stored(location);
         if self.base(location).is_some() {
-            packed::record_len(stored)
+            stored_record::record_len(stored)
         } else {
             stored.len()
         }
@@ -334,7 +340,7 @@ impl Arena {
     pub(super) fn append_checksum(&self, crc: u32, location: Location) -> u32 {
         let stored = self.stored(location);
         if self.base(location).is_some() {
-            packed::append_checksum(crc, stored)
+            stored_record::append_checksum(crc, stored)
         } else {
             crc32c::crc32c_append(crc, stored)
         }
@@ -362,7 +368,7 @@ impl Arena {
     }
 
     /// Marks a row as one that the running compaction keeps.
-    pub(super) fn keep(&mut self, location: Location) {
+    pub(super) fn mark_kept(&mut self, location: Location) {
         let len = self.stored(location).len();
         self.header_mut(location).sub |= KEPT;
         self.chunk_mut(location).kept_bytes += len;
@@ -378,7 +384,7 @@ impl Arena {
     }
 
     /// Begins a new compaction: no chunk is known to hold kept rows.
-    pub(super) fn forget_kept(&mut self) {
+    pub(super) fn reset_kept_bytes(&mut self) {
         for chunk in self.chunks.iter_mut().flatten() {
             chunk.kept_bytes = 0;
         }
@@ -388,14 +394,14 @@ impl Arena {
     /// with rows above the compaction is left alone: nothing is known about those.
     pub(super) fn is_sparse(&self, location: Location, compacted: i64) -> bool {
         let chunk = self.chunk(location);
-        let sealed = matches!(chunk.data, Data::Sealed(_));
-        sealed && chunk.main_max <= compacted && chunk.kept_bytes * 2 < chunk.bytes().len()
+        let is_frozen = matches!(chunk.data, Data::Frozen(_));
+        is_frozen && chunk.main_max <= compacted && chunk.kept_bytes * 2 < chunk.bytes().len()
     }
 
     /// Copies a kept row to the survivors, as a kept one. The caller mends what points to it and removes the old one.
     pub(super) fn move_to_survivors(&mut self, old: Location, row: NewRow) -> Location {
         let moved = self.append_stored(Lane::Survivors, row, self.share(old));
-        self.keep(moved);
+        self.mark_kept(moved);
         moved
     }
 
@@ -409,7 +415,7 @@ impl Arena {
         }
         chunk.rows -= 1;
         if chunk.rows == 0 && !self.filling.contains(&Some(number)) {
-            self.forget(number);
+            self.free_chunk(number);
         }
     }
 
@@ -421,7 +427,7 @@ impl Arena {
         let chunk_bytes = |chunk: &Chunk| {
             let data = match &chunk.data {
                 Data::Filling(bytes) => bytes.capacity(),
-                Data::Sealed(bytes) => bytes.len(),
+                Data::Frozen(bytes) => bytes.len(),
             };
             data + chunk.headers.capacity() * size_of::<Header>()
                 + chunk.bases.capacity() * size_of::<Option<Arc<Base>>>()
@@ -435,46 +441,46 @@ impl Arena {
             let chunk = self.chunks[number]
                 .as_mut()
                 .expect("the chunk being filled is there");
-            if chunk.has_room(len_max, main) {
+            if chunk.has_capacity(len_max, main) {
                 return number;
             }
-            self.close(lane);
+            self.freeze_lane(lane);
         }
         let data = Data::Filling(Vec::with_capacity(CHUNK_BYTES.max(len_max)));
         let mut chunk = Chunk::new(data, main);
         // Allocators do not take back the rest of a list that has doubled a little too far.
         let rows = self.filled_rows[lane as usize];
         chunk.headers.reserve_exact(rows + rows / 64);
-        let number = self.place(chunk);
+        let number = self.insert_chunk(chunk);
         self.filling[lane as usize] = Some(number);
         number
     }
 
     /// Seals the chunk of a lane.
-    fn close(&mut self, lane: Lane) {
+    fn freeze_lane(&mut self, lane: Lane) {
         let Some(number) = self.filling[lane as usize].take() else {
             return;
         };
         let chunk = self.chunks[number]
             .as_mut()
             .expect("the chunk being filled is there");
-        chunk.seal();
+        chunk.freeze();
         self.filled_rows[lane as usize] = chunk.headers.len();
         if chunk.rows == 0 {
-            self.forget(number);
+            self.free_chunk(number);
         } else {
-            self.on_sealed(number);
+            self.on_frozen(number);
         }
     }
 
-    fn forget(&mut self, number: usize) {
+    fn free_chunk(&mut self, number: usize) {
         let chunk = self.chunks[number].take().expect("a chunk goes once");
-        self.waiting.remove(chunk.entries.1, number);
-        self.gone.push(number);
+        self.offload_queue.remove(chunk.entries.1, number);
+        self.free_slots.push(number);
     }
 
-    fn place(&mut self, chunk: Chunk) -> usize {
-        if let Some(number) = self.gone.pop() {
+    fn insert_chunk(&mut self, chunk: Chunk) -> usize {
+        if let Some(number) = self.free_slots.pop() {
             self.chunks[number] = Some(chunk);
             return number;
         }
@@ -519,19 +525,19 @@ impl Chunk {
             data,
             headers: Vec::new(),
             bases: Vec::new(),
-            borrowed_bytes: 0,
+            file_backed_bytes: 0,
             rows: 0,
             kept_bytes: 0,
             main_base,
             main_max: i64::MIN,
             entries: Default::default(),
-            is_dense: false,
+            is_incompressible: false,
         }
     }
 
     /// Whether a record of at most this length may come next.
-    fn has_room(&self, len_max: usize, main: i64) -> bool {
-        self.bytes().len() + self.borrowed_bytes + len_max <= CHUNK_BYTES
+    fn has_capacity(&self, len_max: usize, main: i64) -> bool {
+        self.bytes().len() + self.file_backed_bytes + len_max <= CHUNK_BYTES
             && self.headers.len() < CHUNK_ROWS_MAX
             && self.relative(main).is_some()
     }

@@ -6,7 +6,7 @@ use quorate_proto::etcdserverpb as pb;
 
 use super::range;
 use crate::error::RequestError;
-use crate::mvcc::{Packer, Store, View};
+use crate::mvcc::{Compressor, Store, View};
 use crate::types::{LeaseId, Revision};
 
 const KEYS: usize = 60;
@@ -27,9 +27,9 @@ fn write_all(store: &mut Store, number: usize) {
 }
 
 /// Packs what there is until the writer is done.
-fn pack(mut packer: Packer, done: &AtomicBool) {
+fn compress_until_done(mut compressor: Compressor, done: &AtomicBool) {
     while !done.load(Ordering::Acquire) {
-        packer.step();
+        compressor.step();
     }
 }
 
@@ -54,12 +54,12 @@ fn read(view: &View, done: &AtomicBool) -> usize {
                 (KEYS, KEYS as i64),
                 "at {revision}"
             );
-            let wanted = (revision - 1).to_string();
+            let expected = (revision - 1).to_string();
             assert!(
                 response
                     .kvs
                     .iter()
-                    .all(|kv| kv.mod_revision == revision && kv.value == wanted.as_bytes())
+                    .all(|kv| kv.mod_revision == revision && kv.value == expected.as_bytes())
             );
             let count = view.range(&pb::RangeRequest {
                 count_only: true,
@@ -87,7 +87,7 @@ fn read(view: &View, done: &AtomicBool) -> usize {
 }
 
 #[test]
-fn ranges_beside_a_writer_and_a_compaction_see_whole_transactions() {
+fn ranges_see_whole_transactions_during_writes_and_compaction() {
     let mut store = Store::new();
     let done = &AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -97,8 +97,8 @@ fn ranges_beside_a_writer_and_a_compaction_see_whole_transactions() {
                 scope.spawn(move || read(&view, done))
             })
             .collect();
-        for packer in [store.view().packer(), store.view().packer().eager()] {
-            scope.spawn(|| pack(packer, done));
+        for compressor in [store.view().compressor(), store.view().compressor().eager()] {
+            scope.spawn(|| compress_until_done(compressor, done));
         }
         for number in 1..=TXNS {
             write_all(&mut store, number);
@@ -119,7 +119,7 @@ fn ranges_beside_a_writer_and_a_compaction_see_whole_transactions() {
 }
 
 #[test]
-fn a_hash_beside_snapshots_is_that_of_one_of_them() {
+fn hash_during_snapshot_installs_matches_one_snapshot() {
     let written = |txns| {
         let mut store = Store::new();
         (1..=txns).for_each(|number| write_all(&mut store, number));
@@ -132,8 +132,8 @@ fn a_hash_beside_snapshots_is_that_of_one_of_them() {
     let done = &AtomicBool::new(false);
     std::thread::scope(|scope| {
         let view = store.view();
-        let packer = view.packer().eager();
-        scope.spawn(|| pack(packer, done));
+        let compressor = view.compressor().eager();
+        scope.spawn(|| compress_until_done(compressor, done));
         let reader = scope.spawn(move || {
             while !done.load(Ordering::Acquire) {
                 assert!(known.contains(&hash(&view)));
@@ -150,14 +150,14 @@ fn a_hash_beside_snapshots_is_that_of_one_of_them() {
 }
 
 #[test]
-fn a_write_waits_for_those_who_read_now_and_for_no_others() {
+fn new_readers_do_not_starve_the_writer() {
     const WRITES: usize = 100;
     let store = Store::new();
-    let (reads, is_over) = (AtomicUsize::new(0), AtomicBool::new(false));
+    let (reads, is_done) = (AtomicUsize::new(0), AtomicBool::new(false));
     std::thread::scope(|scope| {
         scope.spawn(|| {
             // As a long read does: again and again, with next to nothing in between.
-            while !is_over.load(Ordering::Relaxed) {
+            while !is_done.load(Ordering::Relaxed) {
                 let state = store.shared.read();
                 reads.fetch_add(1, Ordering::Relaxed);
                 std::hint::black_box((0..20_000).fold(0u64, |sum, next| sum ^ next));
@@ -173,11 +173,11 @@ fn a_write_waits_for_those_who_read_now_and_for_no_others() {
             meanwhile
         });
         // Either thread may stand still at any point, but not each time.
-        let often = overtaken.filter(|reads| *reads > 2).count();
-        is_over.store(true, Ordering::Relaxed);
+        let overtaken_writes = overtaken.filter(|reads| *reads > 2).count();
+        is_done.store(true, Ordering::Relaxed);
         assert!(
-            often < WRITES / 4,
-            "{often} of {WRITES} writes were overtaken"
+            overtaken_writes < WRITES / 4,
+            "{overtaken_writes} of {WRITES} writes were overtaken"
         );
     });
 }

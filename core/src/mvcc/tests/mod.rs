@@ -1,10 +1,10 @@
 //! Tests of the store: rules one by one, against a plain model, and with readers beside a writer.
 
+mod compression;
 mod concurrency;
 mod model;
-mod packing;
 mod properties;
-mod rules;
+mod unit;
 
 use quorate_proto::etcdserverpb as pb;
 

@@ -99,12 +99,12 @@ impl Model {
         key: &[u8],
         range_end: &[u8],
     ) -> i64 {
-        let doomed: Vec<Vec<u8>> = self
+        let deleted: Vec<Vec<u8>> = self
             .at(main)
             .into_keys()
             .filter(|other| within(other, key, range_end))
             .collect();
-        for key in &doomed {
+        for key in &deleted {
             self.rows.push(ModelRow {
                 main,
                 sub: *sub,
@@ -113,7 +113,7 @@ impl Model {
             });
             *sub += 1;
         }
-        doomed.len() as i64
+        deleted.len() as i64
     }
 
     pub(super) fn compact(&mut self, revision: i64) -> Result<(), RequestError> {
@@ -124,8 +124,8 @@ impl Model {
             return Err(RequestError::FutureRev);
         }
         let mut kept = self.newest(revision);
-        kept.retain(|place| {
-            let row = &self.rows[*place];
+        kept.retain(|position| {
+            let row = &self.rows[*position];
             row.kv.is_some() || row.main == revision
         });
         let hash = HashKv {
@@ -137,10 +137,10 @@ impl Model {
         if self.hashes.len() > 10 {
             self.hashes.remove(0);
         }
-        let mut place = 0;
+        let mut position = 0;
         self.rows.retain(|row| {
-            place += 1;
-            row.main > revision || kept.contains(&(place - 1))
+            position += 1;
+            row.main > revision || kept.contains(&(position - 1))
         });
         self.compacted = revision;
         Ok(())
@@ -166,7 +166,7 @@ impl Model {
             revision
         };
         let mut keep = self.newest(at);
-        keep.retain(|place| self.rows[*place].kv.is_some());
+        keep.retain(|position| self.rows[*position].kv.is_some());
         let hash = self.hash_rows(self.compacted, at, &keep);
         Ok(HashKv {
             hash,
@@ -178,8 +178,8 @@ impl Model {
     /// The rule of etcd's hasher, word by word.
     fn hash_rows(&self, compacted: i64, revision: i64, keep: &BTreeSet<usize>) -> u32 {
         let mut hashed = b"key".to_vec();
-        for (place, row) in self.rows.iter().enumerate() {
-            let superseded = row.main <= compacted && !keep.is_empty() && !keep.contains(&place);
+        for (position, row) in self.rows.iter().enumerate() {
+            let superseded = row.main <= compacted && !keep.is_empty() && !keep.contains(&position);
             let old_tombstone = row.main == compacted && row.kv.is_none();
             if row.main > revision || superseded || old_tombstone {
                 continue;
@@ -202,8 +202,9 @@ impl Model {
             .iter()
             .enumerate()
             .filter(|(_, row)| row.main <= revision);
-        let newest: BTreeMap<&[u8], usize> =
-            rows.map(|(place, row)| (&row.key[..], place)).collect();
+        let newest: BTreeMap<&[u8], usize> = rows
+            .map(|(position, row)| (&row.key[..], position))
+            .collect();
         newest.into_values().collect()
     }
 
@@ -254,20 +255,21 @@ impl Model {
         kvs.retain(|kv| {
             request.min_create_revision == 0 || kv.create_revision >= request.min_create_revision
         });
-        let number = |kv: &KeyValue| match request.sort_target() {
+        let numeric_field = |kv: &KeyValue| match request.sort_target() {
             SortTarget::Version => kv.version,
             SortTarget::Create => kv.create_revision,
             SortTarget::Mod => kv.mod_revision,
             SortTarget::Key | SortTarget::Value => 0,
         };
-        let word = |kv: &KeyValue| match request.sort_target() {
+        let bytes_field = |kv: &KeyValue| match request.sort_target() {
             SortTarget::Key => kv.key.clone(),
             SortTarget::Value => kv.value.clone(),
             _ => bytes::Bytes::new(),
         };
         let descend = request.sort_order() == SortOrder::Descend;
         kvs.sort_by(|a, b| {
-            let ordering = (number(a), word(a)).cmp(&(number(b), word(b)));
+            let ordering =
+                (numeric_field(a), bytes_field(a)).cmp(&(numeric_field(b), bytes_field(b)));
             if descend {
                 ordering.reverse()
             } else {

@@ -7,7 +7,7 @@ use prost::Message as _;
 use quorate_proto::etcdserverpb as pb;
 
 use super::model::Model;
-use crate::mvcc::{Listing, Packer, Pin, Row, Source, Store};
+use crate::mvcc::{BackingFile, Compressor, Listing, Pin, Row, Store};
 use crate::types::{LeaseId, Revision};
 
 #[derive(Clone, Debug)]
@@ -36,18 +36,19 @@ enum Step {
     /// Hold a pin from here to the next such step.
     Pin,
     /// Pack so many chunks, with the packer of that number.
-    Pack(usize, usize),
+    Compress(usize, usize),
 }
 
 /// Few keys with long common beginnings, in no order.
 fn key() -> impl Strategy<Value = Vec<u8>> {
-    let word = prop_oneof![
+    let prefix = prop_oneof![
         Just("a"),
         Just("registry/pods/"),
         Just("registry/nodes/"),
         Just("z")
     ];
-    (word, 0..24u8).prop_map(|(word, number)| format!("{word}{:02}", number * 7 % 24).into_bytes())
+    (prefix, 0..24u8)
+        .prop_map(|(prefix, number)| format!("{prefix}{:02}", number * 7 % 24).into_bytes())
 }
 
 fn range_end() -> impl Strategy<Value = Vec<u8>> {
@@ -105,12 +106,12 @@ fn step() -> impl Strategy<Value = Step> {
         8 => (request(), -1..20i64).prop_map(|(request, back)| Step::Range(request, back)),
         3 => (0..15i64).prop_map(Step::Hash),
         1 => Just(Step::Pin),
-        6 => (0..PACKERS, 1..6usize).prop_map(|(packer, chunks)| Step::Pack(packer, chunks)),
+        6 => (0..COMPRESSORS, 1..6usize).prop_map(|(compressor, chunks)| Step::Compress(compressor, chunks)),
     ]
 }
 
 /// The answer as it is sent, some rows at a time.
-fn written(mut listing: Listing) -> Vec<u8> {
+fn encode_incrementally(mut listing: Listing) -> Vec<u8> {
     let front = pb::RangeResponse {
         header: Some(listing.header()),
         ..pb::RangeResponse::default()
@@ -132,17 +133,17 @@ fn written(mut listing: Listing) -> Vec<u8> {
 }
 
 /// One takes all there is, the others what pays; each knows dictionaries that the others do not.
-const PACKERS: usize = 3;
+const COMPRESSORS: usize = 3;
 
-struct Pair {
+struct Harness {
     store: Store,
-    packers: Vec<Packer>,
+    compressors: Vec<Compressor>,
     model: Model,
     pin: Option<(Pin, Vec<Row>)>,
 }
 
-impl Pair {
-    fn take(&mut self, step: &Step) {
+impl Harness {
+    fn apply(&mut self, step: &Step) {
         match step {
             Step::Txn(changes) => self.write(changes),
             Step::Compact(back) => {
@@ -165,39 +166,43 @@ impl Pair {
                     ..request.clone()
                 };
                 // Both sort stably, so that even ties compare.
-                let (got, wanted) = (
+                let (actual, expected) = (
                     self.store.view().range(&request),
                     self.model.range(&request),
                 );
-                assert_eq!(got, wanted, "{request:?}");
-                if let (Ok(listing), Ok(wanted)) = (self.store.view().list(&request), wanted) {
-                    assert_eq!(written(listing), wanted.encode_to_vec(), "{request:?}");
+                assert_eq!(actual, expected, "{request:?}");
+                if let (Ok(listing), Ok(expected)) = (self.store.view().list(&request), expected) {
+                    assert_eq!(
+                        encode_incrementally(listing),
+                        expected.encode_to_vec(),
+                        "{request:?}"
+                    );
                 }
             }
             Step::Hash(back) => {
                 let revision = self.model.revision - back;
                 let pending = self.store.is_compacting();
-                let wanted = self.model.hash_kv(revision);
+                let expected = self.model.hash_kv(revision);
                 // A compaction's own hash is there only when it is done.
                 if !pending {
                     assert_eq!(
                         self.store.view().hash_kv(Revision(revision)),
-                        wanted,
+                        expected,
                         "hash at {revision}"
                     );
-                } else if let Ok(wanted) = wanted
-                    && wanted.compact_revision == self.store.compact_revision()
+                } else if let Ok(expected) = expected
+                    && expected.compact_revision == self.store.compact_revision()
                 {
                     assert_eq!(
                         self.store.view().hash_kv(Revision(revision)),
-                        Ok(wanted),
+                        Ok(expected),
                         "hash at {revision}"
                     );
                 }
             }
-            Step::Pack(packer, chunks) => {
+            Step::Compress(compressor, chunks) => {
                 for _ in 0..*chunks {
-                    self.packers[*packer].step();
+                    self.compressors[*compressor].step();
                 }
             }
             Step::Pin => {
@@ -214,15 +219,15 @@ impl Pair {
         let main = self.model.revision + 1;
         let mut sub = 0;
         // Some are as if they were replayed.
-        let source = (main % 3 == 0).then(|| Source::new("the log", None));
-        self.store.borrow_from(source);
+        let source = (main % 3 == 0).then(|| BackingFile::new("the log", None));
+        self.store.set_backing_file(source);
         let mut txn = self.store.begin();
         for change in changes {
             match change {
                 Change::Put { key, value, lease } => {
                     let before = self.model.at(main).get(key).map_or(0, |kv| kv.lease);
-                    let had = txn.put_shared(key, &value.clone().into(), LeaseId(*lease));
-                    assert_eq!(had, LeaseId(before));
+                    let old_lease = txn.put_shared(key, &value.clone().into(), LeaseId(*lease));
+                    assert_eq!(old_lease, LeaseId(before));
                     self.model.put(main, &mut sub, key, value, *lease);
                 }
                 Change::Delete { key, range_end } => {
@@ -244,12 +249,12 @@ impl Pair {
                     assert!(deleted.is_sorted());
                 }
             }
-            let seen = txn
+            let visible = txn
                 .range(&super::range(b"\0", b"\0"))
                 .expect("the current revision is readable")
                 .kvs;
             assert_eq!(
-                seen,
+                visible,
                 self.model.at(main).into_values().collect::<Vec<_>>(),
                 "a transaction sees its writes"
             );
@@ -272,17 +277,17 @@ impl Pair {
         .expect("rows of a store");
         self.store.replace(store);
         self.model.hashes.clear();
-        let wanted = self
+        let expected = self
             .model
             .at(self.model.revision)
             .into_iter()
             .filter(|(_, kv)| kv.lease != 0);
-        let wanted: Vec<_> = wanted.map(|(key, kv)| (LeaseId(kv.lease), key)).collect();
+        let expected: Vec<_> = expected.map(|(key, kv)| (LeaseId(kv.lease), key)).collect();
         let attached: Vec<_> = attached
             .into_iter()
             .map(|(lease, key)| (lease, key.to_vec()))
             .collect();
-        assert_eq!(attached, wanted);
+        assert_eq!(attached, expected);
     }
 
     fn check_pin(&self) {
@@ -313,11 +318,11 @@ impl Pair {
             .store
             .view()
             .history((self.model.compacted + 1, 0), usize::MAX);
-        let wanted = rows
+        let expected = rows
             .into_iter()
             .filter(|row| row.main > self.model.compacted)
             .collect::<Vec<_>>();
-        assert_eq!(above, wanted, "rows above the compaction are all there");
+        assert_eq!(above, expected, "rows above the compaction are all there");
     }
 }
 
@@ -339,18 +344,18 @@ proptest! {
     #[test]
     fn store_equals_the_model(steps in proptest::collection::vec(step(), 1..80)) {
         let store = Store::new();
-        let packer = || store.view().packer();
-        let packers = vec![packer(), packer(), packer().eager()];
-        let mut pair = Pair { store, packers, model: Model::new(), pin: None };
+        let compressor = || store.view().compressor();
+        let compressors = vec![compressor(), compressor(), compressor().eager()];
+        let mut harness = Harness { store, compressors, model: Model::new(), pin: None };
         for step in &steps {
-            pair.take(step);
+            harness.apply(step);
         }
-        pair.pin = None;
-        while !pair.store.compact_step(3) {}
-        pair.check();
-        for revision in 1..=pair.model.revision {
+        harness.pin = None;
+        while !harness.store.compact_step(3) {}
+        harness.check();
+        for revision in 1..=harness.model.revision {
             let request = pb::RangeRequest { revision, ..super::range(b"\0", b"\0") };
-            prop_assert_eq!(pair.store.view().range(&request), pair.model.range(&request));
+            prop_assert_eq!(harness.store.view().range(&request), harness.model.range(&request));
         }
     }
 }

@@ -6,15 +6,15 @@ use super::*;
 
 /// What recovery shows of a log.
 #[derive(Clone, Debug, PartialEq)]
-struct Shown {
+struct LogState {
     hard_state: HardState,
     begin: u64,
     /// Index, term and payload of the entries after `begin`.
     entries: Vec<(u64, u64, Vec<u8>)>,
 }
 
-impl Shown {
-    fn of<D: crate::disk::Disk>(recovered: &Recovered<D>) -> Self {
+impl LogState {
+    fn from_recovered<D: crate::disk::Disk>(recovered: &Recovered<D>) -> Self {
         Self {
             hard_state: recovered.hard_state,
             begin: recovered.snapshots.last().unwrap().index.0,
@@ -34,7 +34,7 @@ struct Model {
     snapshots: Vec<u64>,
     entries: std::collections::BTreeMap<u64, (u64, Vec<u8>)>,
     /// What was to be seen after each record.
-    history: Vec<Shown>,
+    history: Vec<LogState>,
     /// How much of the history is safe.
     synced: usize,
 }
@@ -45,12 +45,12 @@ impl Model {
             snapshots: vec![0],
             ..Self::default()
         };
-        model.note();
+        model.record();
         model.synced = 1;
         model
     }
 
-    fn shown(&self) -> Shown {
+    fn current_state(&self) -> LogState {
         let commit = self.hard_state.commit;
         let begin = *self
             .snapshots
@@ -58,7 +58,7 @@ impl Model {
             .rfind(|&&index| index <= commit)
             .unwrap();
         let entries = self.entries.range(begin + 1..);
-        Shown {
+        LogState {
             hard_state: self.hard_state,
             begin,
             entries: entries
@@ -67,8 +67,8 @@ impl Model {
         }
     }
 
-    fn note(&mut self) {
-        self.history.push(self.shown());
+    fn record(&mut self) {
+        self.history.push(self.current_state());
     }
 
     fn last(&self) -> u64 {
@@ -84,7 +84,7 @@ impl Model {
             let restarts = snapshot.index.0 > self.last();
             self.snapshots.push(snapshot.index.0);
             if restarts {
-                self.note_unfinished();
+                self.record_unchanged();
                 self.entries.clear();
                 let state = write.hard_state.unwrap_or(self.hard_state);
                 self.hard_state = HardState {
@@ -92,41 +92,42 @@ impl Model {
                     ..state
                 };
             }
-            self.note();
+            self.record();
         }
         for entry in &write.entries {
             self.entries.split_off(&entry.index);
             self.entries
                 .insert(entry.index, (entry.term, entry.payload().to_vec()));
-            self.note();
+            self.record();
         }
         if let Some(state) = write.hard_state {
             self.hard_state = state;
-            self.note();
+            self.record();
         }
     }
 
     /// A snapshot record alone shows nothing new.
-    fn note_unfinished(&mut self) {
+    fn record_unchanged(&mut self) {
         let before = self.history.last().unwrap().clone();
         self.history.push(before);
     }
 
     /// Checks what a crash left against what was promised, and goes on from there.
-    fn survive(&mut self, shown: &Shown) {
-        let found = self.history.iter().rposition(|past| past == shown);
-        let found = found.unwrap_or_else(|| panic!("never was: {shown:?}\nof {:#?}", self.history));
+    fn check_recovery(&mut self, observed: &LogState) {
+        let found = self.history.iter().rposition(|past| past == observed);
+        let found =
+            found.unwrap_or_else(|| panic!("never was: {observed:?}\nof {:#?}", self.history));
         assert!(
-            found + 1 >= self.synced || self.history[self.synced - 1] == *shown,
+            found + 1 >= self.synced || self.history[self.synced - 1] == *observed,
             "synced records are lost: {} of {}",
             found + 1,
             self.synced
         );
-        self.history = vec![shown.clone()];
+        self.history = vec![observed.clone()];
         self.synced = 1;
-        self.hard_state = shown.hard_state;
-        self.snapshots = vec![shown.begin];
-        let entries = shown.entries.iter();
+        self.hard_state = observed.hard_state;
+        self.snapshots = vec![observed.begin];
+        let entries = observed.entries.iter();
         self.entries = entries
             .map(|(index, term, payload)| (*index, (*term, payload.clone())))
             .collect();
@@ -307,10 +308,14 @@ impl Harness {
             Some(mut random) => self.disk.power_loss(&mut random),
         };
         let recovered = reopen(&self.disk, self.segment_bytes).unwrap();
-        self.model.survive(&Shown::of(&recovered));
+        self.model
+            .check_recovery(&LogState::from_recovered(&recovered));
         // What was recovered is safe: a second power loss at once takes nothing away.
         let again = reopen(&self.disk.power_loss(&mut Random(7)), self.segment_bytes).unwrap();
-        assert_eq!(Shown::of(&again), Shown::of(&recovered));
+        assert_eq!(
+            LogState::from_recovered(&again),
+            LogState::from_recovered(&recovered)
+        );
         assert_eq!(again.repair, None);
         self.wal = recovered.wal;
         self.term = self.term.max(self.model.hard_state.term) + 1;
@@ -333,7 +338,7 @@ impl MaxCommit for HardState {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 400, ..ProptestConfig::default() })]
     #[test]
-    fn a_crash_leaves_a_prefix_that_holds_all_that_was_synced(
+    fn crash_leaves_a_prefix_with_all_synced_records(
         steps in steps(),
         segment_bytes in prop_oneof![Just(1024_u64), Just(4096), Just(16_384)],
         last in any::<u64>(),
@@ -347,7 +352,7 @@ proptest! {
 }
 
 #[test]
-fn a_crash_at_every_step_of_the_disk_is_survived() {
+fn recovers_from_a_crash_at_every_disk_operation() {
     let append = |sizes: &[usize]| Step::Append {
         back: 0,
         sizes: sizes.to_vec(),
@@ -406,7 +411,7 @@ fn a_crash_at_every_step_of_the_disk_is_survived() {
 }
 
 #[test]
-fn a_crash_while_the_log_is_created_leaves_none_or_all() {
+fn creation_is_atomic_under_power_loss() {
     for fail_from in 0.. {
         let disk = TestDisk::default();
         crate::disk::Disk::make_directory(&mut disk.clone(), "member").unwrap();
@@ -432,7 +437,7 @@ fn a_crash_while_the_log_is_created_leaves_none_or_all() {
 
 /// The process ended before it synced, and the next one finds in the page cache what the disk does not have.
 #[test]
-fn what_a_restart_has_read_survives_a_power_loss_and_what_it_has_cut_stays_cut() {
+fn recovered_entries_and_tail_repair_are_durable() {
     let disk = TestDisk::default();
     crate::disk::Disk::make_directory(&mut disk.clone(), "member").unwrap();
     crate::disk::Disk::sync_directory(&mut disk.clone(), "").unwrap();

@@ -11,7 +11,7 @@ use crate::wal::frame;
 use crate::wal::record::Encoder;
 
 /// A synced log in several segments, one batch a write.
-struct Written {
+struct SyncedWal {
     segment_bytes: u64,
     files: Vec<(String, Vec<u8>)>,
     entries: Vec<Entry>,
@@ -19,7 +19,7 @@ struct Written {
     last_batch: (usize, usize),
 }
 
-fn written(segment_bytes: u64, segments: usize, payload: &[u8]) -> Written {
+fn synced_wal(segment_bytes: u64, segments: usize, payload: &[u8]) -> SyncedWal {
     let disk = TestDisk::default();
     let mut wal = create(&disk, segment_bytes);
     let mut entries = Vec::new();
@@ -36,7 +36,7 @@ fn written(segment_bytes: u64, segments: usize, payload: &[u8]) -> Written {
     }
     let names = disk.list("member/wal").unwrap();
     let paths = names.iter().map(|name| format!("member/wal/{name}"));
-    Written {
+    SyncedWal {
         segment_bytes,
         files: paths
             .map(|path| (path.clone(), disk.bytes(&path)))
@@ -46,7 +46,7 @@ fn written(segment_bytes: u64, segments: usize, payload: &[u8]) -> Written {
     }
 }
 
-impl Written {
+impl SyncedWal {
     /// Recovers the log with one file changed.
     fn recover_with(&self, at: usize, bytes: &[u8]) -> Result<Recovered<TestDisk>, WalError> {
         let disk = TestDisk::default();
@@ -59,23 +59,26 @@ impl Written {
 
     /// Checks that a change of `range` in the file number `at` is refused or does not matter. Only where it hits the
     /// last batch of all, which nothing else proves to be synced, may it pass for a torn tail.
-    fn check(&self, at: usize, range: Range<usize>, bytes: &[u8], what: &str) {
-        let what = format!("{what} in {range:?} of {}", self.files[at].0);
+    fn check(&self, at: usize, range: Range<usize>, bytes: &[u8], description: &str) {
+        let description = format!("{description} in {range:?} of {}", self.files[at].0);
         let is_last = at + 1 == self.files.len();
         match self.recover_with(at, bytes) {
             Err(WalError::Damaged(damage)) => {
-                assert!(damage.offset as usize <= bytes.len(), "{what}: {damage}")
+                assert!(
+                    damage.offset as usize <= bytes.len(),
+                    "{description}: {damage}"
+                )
             }
-            Err(error) => panic!("{what}: {error}"),
+            Err(error) => panic!("{description}: {error}"),
             Ok(recovered) if recovered.entries == self.entries => {}
             Ok(recovered) => {
                 assert!(
                     is_last && range.end > self.last_batch.0,
-                    "{what}: entries are lost in silence"
+                    "{description}: entries are lost in silence"
                 );
                 assert!(
                     range.start < self.last_batch.0 || recovered.entries.len() >= self.last_batch.1,
-                    "{what}"
+                    "{description}"
                 );
                 assert_eq!(recovered.entries, self.entries[..recovered.entries.len()]);
             }
@@ -84,8 +87,8 @@ impl Written {
 }
 
 #[test]
-fn no_flipped_bit_loses_synced_entries_in_silence() {
-    let log = written(1024, 3, &[b'x'; 100]);
+fn bit_flip_never_silently_drops_synced_entries() {
+    let log = synced_wal(1024, 3, &[b'x'; 100]);
     for at in 0..log.files.len() {
         let end = frame::content_end(&log.files[at].1);
         for bit in 0..(end + 16) * 8 {
@@ -97,9 +100,9 @@ fn no_flipped_bit_loses_synced_entries_in_silence() {
 }
 
 #[test]
-fn no_lost_sector_loses_synced_entries_in_silence() {
+fn lost_sector_never_silently_drops_synced_entries() {
     for payload in [&[b'x'; 700][..], &[0; 700]] {
-        let log = written(2048, 3, payload);
+        let log = synced_wal(2048, 3, payload);
         for at in 0..log.files.len() {
             for (length, step) in [(512, 512), (512, 8), (1024, 512), (16, 8)] {
                 for start in (0..frame::content_end(&log.files[at].1)).step_by(step) {
@@ -114,8 +117,8 @@ fn no_lost_sector_loses_synced_entries_in_silence() {
 }
 
 #[test]
-fn a_flipped_bit_is_no_tear_even_in_the_last_batch() {
-    let log = written(4096, 1, &[b'x'; 900]);
+fn bit_flip_in_the_last_batch_is_not_a_torn_write() {
+    let log = synced_wal(4096, 1, &[b'x'; 900]);
     let (path, good) = log.files.last().unwrap();
     let start = log.last_batch.0 + 200; // In the payload of the batch's first entry.
     for at in start..start + 600 {
@@ -129,8 +132,8 @@ fn a_flipped_bit_is_no_tear_even_in_the_last_batch() {
 }
 
 #[test]
-fn a_cut_file_is_refused_unless_it_is_the_last() {
-    let log = written(2048, 3, &[b'x'; 300]);
+fn truncated_segment_is_rejected_unless_it_is_the_last() {
+    let log = synced_wal(2048, 3, &[b'x'; 300]);
     for at in 0..log.files.len() {
         let is_last = at + 1 == log.files.len();
         for length in 0..log.files[at].1.len() {
@@ -148,8 +151,8 @@ fn a_cut_file_is_refused_unless_it_is_the_last() {
 
 /// A file system or a copy need not stop at the end of a sector, nor need a writer that is killed.
 #[test]
-fn a_last_write_that_was_cut_at_any_byte_does_not_stop_the_start() {
-    let log = written(2048, 2, &[b'x'; 300]);
+fn last_write_truncated_at_any_byte_is_recoverable() {
+    let log = synced_wal(2048, 2, &[b'x'; 300]);
     let last = log.files.len() - 1;
     let bytes = &log.files[last].1;
     for cut in log.last_batch.0..=frame::content_end(bytes) {
@@ -168,8 +171,8 @@ fn a_last_write_that_was_cut_at_any_byte_does_not_stop_the_start() {
 }
 
 #[test]
-fn a_bad_length_word_is_a_tear_only_if_nothing_follows_it() {
-    let log = written(2048, 2, &[b'x'; 300]);
+fn bad_length_word_is_a_torn_write_only_at_the_end() {
+    let log = synced_wal(2048, 2, &[b'x'; 300]);
     let (last, at) = (log.files.len() - 1, log.last_batch.0);
     let mut bytes = log.files[last].1.clone();
     bytes[at..].fill(0);
@@ -181,8 +184,8 @@ fn a_bad_length_word_is_a_tear_only_if_nothing_follows_it() {
 }
 
 #[test]
-fn a_missing_segment_and_anothers_segment_are_refused() {
-    let log = written(2048, 4, &[b'x'; 300]);
+fn missing_and_foreign_segments_are_rejected() {
+    let log = synced_wal(2048, 4, &[b'x'; 300]);
     for missing in 1..3 {
         let disk = TestDisk::default();
         disk.clone().make_directory("member/wal").unwrap();
@@ -197,7 +200,7 @@ fn a_missing_segment_and_anothers_segment_are_refused() {
         assert_eq!(damage.path, log.files[missing + 1].0);
     }
     let mut encoder = Encoder::new(0);
-    encoder.seed();
+    encoder.crc_record();
     encoder.metadata(
         &Metadata {
             member: MemberId(1),
@@ -212,8 +215,8 @@ fn a_missing_segment_and_anothers_segment_are_refused() {
 }
 
 #[test]
-fn damage_names_the_file_the_place_and_the_cure() {
-    let log = written(2048, 3, &[b'x'; 300]);
+fn corruption_error_names_file_offset_and_remedy() {
+    let log = synced_wal(2048, 3, &[b'x'; 300]);
     let mut bytes = log.files[1].1.clone();
     bytes[200] ^= 1;
     let error = log.recover_with(1, &bytes).err().unwrap().to_string();
@@ -229,7 +232,7 @@ fn damage_names_the_file_the_place_and_the_cure() {
 }
 
 #[test]
-fn a_hole_is_torn_before_the_sync_and_damage_after_it() {
+fn hole_is_a_torn_write_before_sync_and_corruption_after() {
     for hole in [512, 1024, 1536] {
         let disk = TestDisk::default();
         let mut wal = create(&disk, 8192);
@@ -272,14 +275,14 @@ fn a_hole_is_torn_before_the_sync_and_damage_after_it() {
         wal.append(&write(vec![entry(1, 9, b"next batch")], None))
             .unwrap();
         wal.sync().unwrap();
-        let rotten = disk.copy();
-        rotten.put(&path, &punched(&disk.bytes(&path)));
-        let Err(WalError::Damaged(damage)) = reopen(&rotten, 8192) else {
+        let corrupted = disk.copy();
+        corrupted.put(&path, &punched(&disk.bytes(&path)));
+        let Err(WalError::Damaged(damage)) = reopen(&corrupted, 8192) else {
             panic!("accepted")
         };
         assert!(damage.found.contains("had been fsynced"), "{damage}");
         assert_eq!(
-            rotten.bytes(&path),
+            corrupted.bytes(&path),
             punched(&disk.bytes(&path)),
             "nothing was changed"
         );
@@ -287,9 +290,9 @@ fn a_hole_is_torn_before_the_sync_and_damage_after_it() {
 }
 
 /// A log of one segment with these frames in it, written by somebody else.
-fn foreign(records: impl FnOnce(&mut Encoder)) -> TestDisk {
+fn raw_wal(records: impl FnOnce(&mut Encoder)) -> TestDisk {
     let mut encoder = Encoder::new(0);
-    encoder.seed();
+    encoder.crc_record();
     encoder.metadata(&METADATA.encode());
     encoder.snapshot(&snapshot(0, 0));
     records(&mut encoder);
@@ -303,9 +306,9 @@ fn foreign(records: impl FnOnce(&mut Encoder)) -> TestDisk {
 }
 
 #[test]
-fn a_snapshot_that_nothing_commits_is_not_begun_at() {
+fn recovery_ignores_an_uncommitted_snapshot_record() {
     // etcd writes the snapshot record, then entries, then the hard state that commits them. Ended before that:
-    let disk = foreign(|encoder| {
+    let disk = raw_wal(|encoder| {
         encoder.entry(&entry(1, 1, b"a"));
         encoder.hard_state(&state(1, 1));
         encoder.snapshot(&snapshot(9, 2));
@@ -327,7 +330,7 @@ fn a_snapshot_that_nothing_commits_is_not_begun_at() {
     assert_eq!(indexes(&reopen(&disk, 4096).unwrap().entries), [1, 2]);
 
     // Ended right after the record. It must not come to hold later, when the log has grown past it another way.
-    let disk = foreign(|encoder| {
+    let disk = raw_wal(|encoder| {
         encoder.entry(&entry(1, 1, b"a"));
         encoder.hard_state(&state(1, 1));
         encoder.snapshot(&snapshot(3, 2));
@@ -343,14 +346,14 @@ fn a_snapshot_that_nothing_commits_is_not_begun_at() {
     assert_eq!(reopen(&disk, 4096).unwrap().snapshots.len(), 1);
 
     // The same with the hard state, and with the log going on as if there were no snapshot record.
-    let disk = foreign(|encoder| {
+    let disk = raw_wal(|encoder| {
         encoder.entry(&entry(1, 1, b"a"));
         encoder.snapshot(&snapshot(9, 2));
         encoder.entry(&entry(2, 10, b"b"));
         encoder.hard_state(&state(2, 9));
     });
     assert_eq!(indexes(&reopen(&disk, 4096).unwrap().entries), [10]);
-    let disk = foreign(|encoder| {
+    let disk = raw_wal(|encoder| {
         encoder.entry(&entry(1, 1, b"a"));
         encoder.snapshot(&snapshot(9, 2));
         encoder.entry(&entry(2, 2, b"b"));
@@ -360,17 +363,17 @@ fn a_snapshot_that_nothing_commits_is_not_begun_at() {
 }
 
 #[test]
-fn a_log_that_contradicts_itself_is_refused() {
-    let gap = foreign(|encoder| {
+fn inconsistent_wal_is_rejected() {
+    let gap = raw_wal(|encoder| {
         encoder.entry(&entry(1, 1, b""));
         encoder.entry(&entry(1, 3, b""));
     });
-    let replaced = foreign(|encoder| {
+    let replaced = raw_wal(|encoder| {
         encoder.entry(&entry(1, 1, b""));
         encoder.hard_state(&state(1, 1));
         encoder.entry(&entry(2, 1, b""));
     });
-    let commit_ahead = foreign(|encoder| {
+    let commit_ahead = raw_wal(|encoder| {
         encoder.entry(&entry(1, 1, b""));
         encoder.hard_state(&state(1, 2));
     });
@@ -395,11 +398,11 @@ proptest! {
     ) {
         let mut bytes = bytes;
         for (at, word) in words {
-            if let Some(place) = bytes.get_mut(at * 8..at * 8 + 8) {
-                place.copy_from_slice(&(word | if word % 8 == 0 { 0 } else { (0x80 | (8 - word % 8)) << 56 }).to_le_bytes());
+            if let Some(slot) = bytes.get_mut(at * 8..at * 8 + 8) {
+                slot.copy_from_slice(&(word | if word % 8 == 0 { 0 } else { (0x80 | (8 - word % 8)) << 56 }).to_le_bytes());
             }
         }
-        let disk = foreign(|_| ());
+        let disk = raw_wal(|_| ());
         let path = "member/wal/0000000000000000-0000000000000000.wal";
         let mut all = if head { disk.bytes(path) } else { vec![] };
         all.extend(bytes);
@@ -411,10 +414,10 @@ proptest! {
 
     /// Frames and checksums are right, but what they say need not make sense.
     #[test]
-    fn a_log_is_refused_or_can_go_on(
+    fn arbitrary_wal_is_rejected_or_appendable(
         records in prop::collection::vec((0..10_u8, prop_oneof![0..8_u64, any::<u64>()], prop_oneof![0..4_u64, any::<u64>()]), 0..20),
     ) {
-        let disk = foreign(|encoder| {
+        let disk = raw_wal(|encoder| {
             for &(kind, index, term) in &records {
                 match kind {
                     0..5 => encoder.entry(&entry(term, index, b"x")),
@@ -440,8 +443,8 @@ proptest! {
         let mut expected = recovered.entries.clone();
         expected.push(next);
         drop(recovered);
-        let again = reopen(&disk, 4096).unwrap();
-        prop_assert_eq!(again.entries, expected);
-        prop_assert_eq!(again.repair, None);
+        let reopened = reopen(&disk, 4096).unwrap();
+        prop_assert_eq!(reopened.entries, expected);
+        prop_assert_eq!(reopened.repair, None);
     }
 }

@@ -73,8 +73,8 @@ fn a_failure_at_any_step_leaves_no_temporary_file() {
         let mut wal = Wal::create(disk.clone(), options(SEGMENT_BYTES), METADATA)?;
         // The first rollover allocates its own segment, the second uses a preallocated one.
         append(&mut wal, 1..=8)?;
-        let order = wal.needs_segment().expect("the segment is half full");
-        wal.supply_segment(order.make(&mut disk.clone())?);
+        let request = wal.needs_segment().expect("the segment is half full");
+        wal.supply_segment(request.make(&mut disk.clone())?);
         append(&mut wal, 9..=12)
     };
     for step in 0.. {
@@ -120,9 +120,9 @@ fn a_removed_preallocated_segment_is_replaced() {
     let mut disk = TestDisk::default();
     let mut wal = create(&disk, SEGMENT_BYTES);
     append(&mut wal, 1..=3).unwrap();
-    let order = wal.needs_segment().unwrap();
-    wal.supply_segment(order.make(&mut disk).unwrap());
-    disk.remove(&order.path).unwrap();
+    let request = wal.needs_segment().unwrap();
+    wal.supply_segment(request.make(&mut disk).unwrap());
+    disk.remove(&request.path).unwrap();
     append(&mut wal, 4..=12).unwrap();
     assert_eq!(reopen(&disk, SEGMENT_BYTES).unwrap().entries.len(), 12);
 }
@@ -143,17 +143,17 @@ fn segments_removed_while_open_are_still_read_and_purged() {
 
 #[test]
 fn a_missing_segment_is_accepted_exactly_if_the_checkpoint_covers_it() {
-    let (whole, wal) = checkpointed();
-    let (mut accepted, mut refused) = (0, 0);
+    let (intact, wal) = checkpointed();
+    let (mut accepted, mut rejected) = (0, 0);
     for pair in wal.segments.windows(2) {
-        let mut disk = whole.copy();
+        let mut disk = intact.copy();
         disk.remove(&pair[0].path).unwrap();
         let before = paths(&disk);
         let recovered = reopen(&disk, SEGMENT_BYTES);
         if pair[1].first > Index(41) {
             assert!(matches!(recovered, Err(WalError::Damaged(_))));
             assert_eq!(paths(&disk), before);
-            refused += 1;
+            rejected += 1;
             continue;
         }
         let mut recovered = recovered.unwrap();
@@ -168,7 +168,7 @@ fn a_missing_segment_is_accepted_exactly_if_the_checkpoint_covers_it() {
         );
         accepted += 1;
     }
-    assert!(accepted > 3 && refused > 1, "{accepted} and {refused}");
+    assert!(accepted > 3 && rejected > 1, "{accepted} and {rejected}");
 }
 
 #[test]

@@ -44,7 +44,7 @@ enum Node {
 struct Directory {
     names: BTreeMap<String, usize>,
     /// All versions since the last sync, oldest (the synced one) first, the present one excluded.
-    before: Vec<BTreeMap<String, usize>>,
+    versions: Vec<BTreeMap<String, usize>>,
     /// What was removed since the last sync. Each may come back, whatever else does.
     removed: Vec<(String, usize)>,
 }
@@ -54,10 +54,10 @@ struct File {
     bytes: Vec<u8>,
     synced_length: usize,
     /// For each sector written since the last sync: its versions, the synced one first, the present one excluded.
-    before: BTreeMap<usize, Vec<Vec<u8>>>,
+    versions: BTreeMap<usize, Vec<Vec<u8>>>,
     /// Sectors that a failed sync did not write, with what the platter holds. The page cache has the present version
     /// and takes it for clean.
-    forgotten: BTreeMap<usize, Vec<u8>>,
+    unwritten: BTreeMap<usize, Vec<u8>>,
 }
 
 /// A small generator; tests need no better one.
@@ -115,7 +115,7 @@ impl State {
         let directory = self
             .directory(parent)
             .ok_or_else(|| error("name", path, DiskErrorKind::NotFound))?;
-        directory.before.push(directory.names.clone());
+        directory.versions.push(directory.names.clone());
         match node {
             Some(node) => directory.names.insert(name.to_owned(), node),
             None => {
@@ -247,8 +247,8 @@ impl Node {
 
 impl Directory {
     fn after_power_loss(&self, random: &mut Random) -> Self {
-        let version = random.below(self.before.len() + 1);
-        let mut names = self.before.get(version).unwrap_or(&self.names).clone();
+        let version = random.below(self.versions.len() + 1);
+        let mut names = self.versions.get(version).unwrap_or(&self.names).clone();
         for (name, node) in &self.removed {
             if random.below(2) == 0 {
                 names.entry(name.clone()).or_insert(*node);
@@ -264,19 +264,19 @@ impl Directory {
 impl File {
     fn after_power_loss(&self, random: &mut Random) -> Self {
         let mut bytes = self.bytes.clone();
-        let mut put_back = |sector: usize, version: &[u8]| {
+        let mut restore = |sector: usize, version: &[u8]| {
             let start = sector * SECTOR_BYTES;
             let end = (start + SECTOR_BYTES).min(bytes.len());
             for (at, byte) in bytes[start..end].iter_mut().enumerate() {
                 *byte = version.get(at).copied().unwrap_or(0);
             }
         };
-        for (&sector, version) in &self.forgotten {
-            put_back(sector, version);
+        for (&sector, version) in &self.unwritten {
+            restore(sector, version);
         }
-        for (&sector, versions) in &self.before {
+        for (&sector, versions) in &self.versions {
             if let Some(version) = versions.get(random.below(versions.len() + 1)) {
-                put_back(sector, version);
+                restore(sector, version);
             }
         }
         if self.synced_length < bytes.len() && random.below(2) == 0 {
@@ -294,9 +294,9 @@ impl File {
         for sector in offset / SECTOR_BYTES..end.div_ceil(SECTOR_BYTES) {
             let start = (sector * SECTOR_BYTES).min(self.bytes.len());
             let stop = (start + SECTOR_BYTES).min(self.bytes.len());
-            let platter = self.forgotten.remove(&sector);
-            let versions = self.before.entry(sector).or_default();
-            versions.extend(platter);
+            let durable = self.unwritten.remove(&sector);
+            let versions = self.versions.entry(sector).or_default();
+            versions.extend(durable);
             versions.push(self.bytes[start..stop].to_vec());
         }
         self.bytes.resize(self.bytes.len().max(end), 0);
@@ -304,15 +304,15 @@ impl File {
     }
 
     fn sync(&mut self) {
-        self.before.clear();
+        self.versions.clear();
         self.synced_length = self.bytes.len();
     }
 
     fn fail_to_sync(&mut self, random: &mut Random) {
-        for (sector, mut versions) in std::mem::take(&mut self.before) {
+        for (sector, mut versions) in std::mem::take(&mut self.versions) {
             let reached = random.below(versions.len() + 1);
             if reached < versions.len() {
-                self.forgotten.insert(sector, versions.swap_remove(reached));
+                self.unwritten.insert(sector, versions.swap_remove(reached));
             }
         }
     }
@@ -414,7 +414,7 @@ impl Disk for TestDisk {
         let directory = state
             .directory(directory)
             .ok_or_else(|| error("sync", directory, DiskErrorKind::NotFound))?;
-        directory.before.clear();
+        directory.versions.clear();
         directory.removed.clear();
         Ok(())
     }

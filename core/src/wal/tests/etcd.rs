@@ -9,26 +9,26 @@ use quorate_proto::raftpb::EntryType;
 
 use super::*;
 use crate::disk::Disk;
-use crate::wal::frame::{self, Place};
-use crate::wal::record::{self, Content, Encoder};
+use crate::wal::frame::{self, ParsedFrame};
+use crate::wal::record::{self, Encoder, RecordBody};
 
 const LOG_3_7: &[u8] = include_bytes!("../../../tests/data/wal/etcd-3.7.1.wal.gz");
 const DUMP_3_7: &[u8] = include_bytes!("../../../tests/data/wal/etcd-3.7.1.dump.gz");
 const LOG_3_5: &[u8] = include_bytes!("../../../tests/data/wal/etcd-3.5.1.wal.gz");
 const DUMP_3_5: &[u8] = include_bytes!("../../../tests/data/wal/etcd-3.5.1.dump.gz");
 
-fn unpack(packed: &[u8]) -> Vec<u8> {
+fn gunzip(compressed: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::new();
-    flate2::read::GzDecoder::new(packed)
+    flate2::read::GzDecoder::new(compressed)
         .read_to_end(&mut bytes)
         .unwrap();
     bytes
 }
 
-fn contents(bytes: &Bytes) -> Vec<Content> {
+fn contents(bytes: &Bytes) -> Vec<RecordBody> {
     let mut contents = Vec::new();
     let (mut offset, mut checksum) = (0, None);
-    while let Place::Frame { record, next } = frame::read(bytes, offset) {
+    while let ParsedFrame::Frame { record, next } = frame::read(bytes, offset) {
         let (content, after) = record::decode(bytes.slice(record), checksum).unwrap();
         contents.push(content);
         (offset, checksum) = (next, Some(after));
@@ -37,26 +37,26 @@ fn contents(bytes: &Bytes) -> Vec<Content> {
 }
 
 /// A record as `etcd-dump-logs -raw` prints it, but for spaces.
-fn line(content: &Content) -> String {
+fn line(content: &RecordBody) -> String {
     match content {
-        Content::Seed(seed) => format!("CRC: {seed}"),
-        Content::Metadata(metadata) => {
+        RecordBody::Crc(crc) => format!("CRC: {crc}"),
+        RecordBody::Metadata(metadata) => {
             let metadata = etcdserverpb::Metadata::decode(metadata.clone()).unwrap();
             format!(
                 "Metadata: NodeID:{} ClusterID:{}",
                 metadata.node_id, metadata.cluster_id
             )
         }
-        Content::Snapshot(snapshot) => {
+        RecordBody::Snapshot(snapshot) => {
             format!("Snapshot: index:{} term:{}", snapshot.index, snapshot.term)
         }
-        Content::State(state) => {
+        RecordBody::State(state) => {
             format!(
                 "HardState: term:{} vote:{} commit:{}",
                 state.term, state.vote, state.commit
             )
         }
-        Content::Entry(entry) => {
+        RecordBody::Entry(entry) => {
             let mut line = format!("Entry: Term:{} Index:{}", entry.term, entry.index);
             if entry.kind().unwrap() == EntryType::EntryConfChange {
                 line += " Type:EntryConfChange";
@@ -83,10 +83,10 @@ fn quoted(bytes: &[u8]) -> String {
 }
 
 /// The dump's lines, with the zeros that one version prints and the other does not.
-fn dumped(packed: &[u8]) -> Vec<String> {
-    let text = String::from_utf8(unpack(packed)).unwrap();
+fn dump_lines(compressed: &[u8]) -> Vec<String> {
+    let text = String::from_utf8(gunzip(compressed)).unwrap();
     let lines = text.lines().take_while(|line| !line.starts_with("EOF"));
-    let normal = |line: &str| match line.split_once(':') {
+    let normalize = |line: &str| match line.split_once(':') {
         Some(("Entry", _)) => line.trim_end().to_owned(),
         Some(("Snapshot", _)) => "Snapshot: index:0 term:0".to_owned(),
         Some(("HardState", rest)) if !rest.contains("vote") => format!("HardState:{rest}")
@@ -96,31 +96,31 @@ fn dumped(packed: &[u8]) -> Vec<String> {
             .replace(" commit", " vote:0 commit"),
         _ => line.split_whitespace().collect::<Vec<_>>().join(" "),
     };
-    lines.map(normal).collect()
+    lines.map(normalize).collect()
 }
 
 #[test]
-fn etcds_logs_are_read_as_etcd_reads_them() {
+fn decoded_records_match_etcd_dump_logs() {
     for (log, dump) in [(LOG_3_7, DUMP_3_7), (LOG_3_5, DUMP_3_5)] {
-        let contents = contents(&Bytes::from(unpack(log)));
+        let contents = contents(&Bytes::from(gunzip(log)));
         let lines: Vec<_> = contents.iter().map(line).collect();
         assert!(lines.len() > 50);
-        assert_eq!(lines, dumped(dump));
+        assert_eq!(lines, dump_lines(dump));
     }
 }
 
 #[test]
-fn etcds_records_are_encoded_again_byte_for_byte() {
+fn etcd_records_are_reencoded_byte_for_byte() {
     for log in [LOG_3_7, LOG_3_5] {
-        let bytes = unpack(log);
+        let bytes = gunzip(log);
         let mut encoder = Encoder::new(0);
         for content in contents(&Bytes::from(bytes.clone())) {
             match content {
-                Content::Seed(_) => encoder.seed(),
-                Content::Metadata(metadata) => encoder.metadata(&metadata),
-                Content::Snapshot(at) => encoder.snapshot(&snapshot(at.index, at.term)),
-                Content::State(state) => encoder.hard_state(&state),
-                Content::Entry(entry) => encoder.entry(&entry),
+                RecordBody::Crc(_) => encoder.crc_record(),
+                RecordBody::Metadata(metadata) => encoder.metadata(&metadata),
+                RecordBody::Snapshot(at) => encoder.snapshot(&snapshot(at.index, at.term)),
+                RecordBody::State(state) => encoder.hard_state(&state),
+                RecordBody::Entry(entry) => encoder.entry(&entry),
             }
         }
         assert_eq!(
@@ -131,12 +131,12 @@ fn etcds_records_are_encoded_again_byte_for_byte() {
 }
 
 #[test]
-fn etcds_logs_are_recovered_and_go_on() {
+fn etcd_wal_can_be_recovered_and_appended_to() {
     for (log, member, last) in [
         (LOG_3_7, 0x0628_170c_800d_bcee, 296),
         (LOG_3_5, 0x8dda_b735_34be_950c, 26),
     ] {
-        let bytes = unpack(log);
+        let bytes = gunzip(log);
         let disk = TestDisk::default();
         disk.clone().make_directory("member/wal").unwrap();
         disk.put("member/wal/0000000000000000-0000000000000000.wal", &bytes);
@@ -144,7 +144,7 @@ fn etcds_logs_are_recovered_and_go_on() {
         let entries: Vec<Entry> = contents(&Bytes::from(bytes))
             .into_iter()
             .filter_map(|content| {
-                if let Content::Entry(entry) = content {
+                if let RecordBody::Entry(entry) = content {
                     Some(entry)
                 } else {
                     None

@@ -5,7 +5,7 @@ use crate::disk::Disk;
 use crate::wal::skip_entry;
 
 /// A log over several files, whose entries are `payloads`, from index 1.
-fn written(payloads: &[Vec<u8>]) -> TestDisk {
+fn wal_with(payloads: &[Vec<u8>]) -> TestDisk {
     let disk = TestDisk::default();
     let mut wal = create(&disk, 1024);
     for (index, payload) in (1..).zip(payloads) {
@@ -32,7 +32,7 @@ fn files(disk: &TestDisk) -> Vec<(String, Bytes)> {
 fn only_the_record_of_a_skipped_entry_changes() {
     for length in [4, 5, 127, 128, 700] {
         let payloads: Vec<_> = (0..9).map(|index| vec![b'a' + index; length]).collect();
-        let disk = written(&payloads);
+        let disk = wal_with(&payloads);
         let before = reopen(&disk, 1024).unwrap().entries;
         let files_before = files(&disk);
         for skipped in [0, 4, 8] {
@@ -66,8 +66,8 @@ fn only_the_record_of_a_skipped_entry_changes() {
 }
 
 #[test]
-fn an_entry_that_is_not_there_and_one_too_short_are_left_alone() {
-    let disk = written(&[b"content".to_vec(), b"abc".to_vec()]);
+fn missing_or_too_short_entry_leaves_the_wal_unchanged() {
+    let disk = wal_with(&[b"content".to_vec(), b"abc".to_vec()]);
     let before = files(&disk);
     let skip = |entry: Entry| skip_entry(&mut disk.clone(), &options(1024), &entry);
     assert_eq!(skip(entry(1, 1, b"another")).unwrap(), 0);

@@ -8,7 +8,7 @@ fn first_segment() -> String {
 }
 
 #[test]
-fn a_new_log_is_byte_for_byte_etcds() {
+fn new_wal_matches_etcd_byte_for_byte() {
     let disk = TestDisk::default();
     drop(create(&disk, 4096));
     let hex: String = disk.bytes(&first_segment())[..80]
@@ -25,7 +25,7 @@ fn a_new_log_is_byte_for_byte_etcds() {
 }
 
 #[test]
-fn a_new_log_survives_a_power_loss_at_once() {
+fn new_wal_survives_an_immediate_power_loss() {
     let disk = TestDisk::default();
     drop(create(&disk, 4096));
     for seed in 0..20 {
@@ -40,7 +40,7 @@ fn a_new_log_survives_a_power_loss_at_once() {
 }
 
 #[test]
-fn what_was_synced_comes_back_and_the_log_goes_on() {
+fn synced_entries_are_recovered_and_appends_continue() {
     let disk = TestDisk::default();
     let mut wal = create(&disk, 1 << 16);
     wal.append(&write(
@@ -72,7 +72,7 @@ fn what_was_synced_comes_back_and_the_log_goes_on() {
 }
 
 #[test]
-fn segments_are_cut_before_they_overflow_and_named_as_etcd_names_them() {
+fn segments_roll_over_before_overflowing_and_use_etcd_names() {
     let disk = TestDisk::default();
     let mut wal = create(&disk, 4096);
     for index in 1..=20 {
@@ -113,29 +113,29 @@ fn a_write_larger_than_a_segment_extends_it() {
 }
 
 #[test]
-fn a_supplied_segment_is_used_and_asked_for_once() {
+fn preallocated_segment_is_requested_once_and_used() {
     let disk = TestDisk::default();
     let mut wal = create(&disk, 4096);
     assert_eq!(wal.needs_segment(), None);
     let mut index = 0;
-    let mut orders = 0;
+    let mut requests = 0;
     while wal.segment_count() < 5 {
         index += 1;
         wal.append(&write(vec![entry(1, index, &[7; 300])], None))
             .unwrap();
         wal.sync().unwrap();
-        if let Some(order) = wal.needs_segment() {
+        if let Some(request) = wal.needs_segment() {
             assert_eq!(
-                (order.path.as_str(), order.length),
+                (request.path.as_str(), request.length),
                 ("member/wal/0.tmp", 4096)
             );
-            orders += 1;
-            let mut file = disk.clone().create(&order.path, order.length).unwrap();
+            requests += 1;
+            let mut file = disk.clone().create(&request.path, request.length).unwrap();
             file.sync().unwrap();
             wal.supply_segment(file);
         }
     }
-    assert_eq!(orders, 4);
+    assert_eq!(requests, 4);
     assert!(
         disk.list("member/wal")
             .unwrap()
@@ -145,18 +145,18 @@ fn a_supplied_segment_is_used_and_asked_for_once() {
 }
 
 #[test]
-fn an_order_that_is_late_does_not_disturb_the_writers_own_segment() {
+fn late_preallocation_does_not_conflict_with_the_fallback_segment() {
     let disk = TestDisk::default();
     let mut wal = create(&disk, 2048);
-    let mut order = None;
+    let mut request = None;
     for index in 1..=20 {
         wal.append(&write(vec![entry(1, index, &[7; 300])], None))
             .unwrap();
         wal.sync().unwrap();
-        order = order.or(wal.needs_segment());
+        request = request.or(wal.needs_segment());
     }
-    let order = order.unwrap();
-    let mut file = disk.clone().create(&order.path, order.length).unwrap();
+    let request = request.unwrap();
+    let mut file = disk.clone().create(&request.path, request.length).unwrap();
     file.sync().unwrap();
     wal.supply_segment(file);
     for index in 21..=40 {
@@ -284,7 +284,7 @@ fn a_snapshot_ahead_of_the_log_restarts_it() {
 }
 
 #[test]
-fn a_snapshot_ahead_of_the_log_holds_even_without_a_hard_state() {
+fn snapshot_ahead_of_the_log_is_committed_without_a_hard_state() {
     let disk = TestDisk::default();
     let mut wal = create(&disk, 4096);
     wal.append(&write(vec![entry(3, 1, b"a")], Some(state(3, 1))))
@@ -305,7 +305,7 @@ fn a_snapshot_ahead_of_the_log_holds_even_without_a_hard_state() {
 }
 
 #[test]
-fn a_failure_is_final_and_repeats_itself() {
+fn io_error_is_returned_by_every_later_call() {
     for operation in ["write", "sync"] {
         let disk = TestDisk::default();
         let mut wal = create(&disk, 4096);
@@ -327,7 +327,7 @@ fn a_failure_is_final_and_repeats_itself() {
 }
 
 #[test]
-fn no_log_is_told_from_a_log() {
+fn missing_wal_is_reported_as_absent() {
     let disk = TestDisk::default();
     assert!(!super::super::exists(&disk, &Options::default()).unwrap());
     assert!(matches!(reopen(&disk, 4096), Err(WalError::Absent(_))));
@@ -337,13 +337,13 @@ fn no_log_is_told_from_a_log() {
 
 #[test]
 #[should_panic(expected = "cannot append entry")]
-fn a_gap_is_the_callers_bug() {
+fn appending_after_a_gap_panics() {
     let mut wal = create(&TestDisk::default(), 4096);
     let _ = wal.append(&write(vec![entry(1, 2, b"")], None));
 }
 
 #[test]
-fn a_full_disk_does_not_keep_a_torn_log_from_opening() {
+fn torn_tail_is_repaired_on_a_full_disk() {
     let disk = TestDisk::default();
     let mut wal = create(&disk, 4096);
     wal.append(&write(vec![entry(1, 1, b"kept")], None))

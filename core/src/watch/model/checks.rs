@@ -1,23 +1,23 @@
 //! What each response must be, given all that was written.
 
 use super::super::*;
-use super::world::{Client, Made, World};
+use super::world::{Client, ModelEvent, World};
 
 impl World {
-    fn wanted(client: &Client, made: &Made) -> bool {
-        let tombstone = made.kv.create_revision == 0;
+    fn matches_watch(client: &Client, expected: &ModelEvent) -> bool {
+        let tombstone = expected.kv.create_revision == 0;
         let keys = KeyRange::parse(&client.request.key, &client.request.range_end).unwrap();
-        made.main >= client.first
-            && keys.contains(&made.key)
+        expected.main >= client.first
+            && keys.contains(&expected.key)
             && !client.request.filters.contains(&i32::from(tombstone))
     }
 
     /// Whether the client has seen all that it wants up to a revision.
-    pub(super) fn has_all(&self, client: &Client, revision: i64) -> bool {
-        let unseen = self.history[client.seen..].iter();
+    pub(super) fn has_received_all(&self, client: &Client, revision: i64) -> bool {
+        let unseen = self.history[client.history_position..].iter();
         unseen
-            .take_while(|made| made.main <= revision)
-            .all(|made| !Self::wanted(client, made))
+            .take_while(|expected| expected.main <= revision)
+            .all(|expected| !Self::matches_watch(client, expected))
     }
 
     pub(super) fn check_response(&mut self, stream: StreamId, response: pb::WatchResponse) {
@@ -26,12 +26,12 @@ impl World {
         if response.watch_id == NO_WATCH {
             assert!(response.events.is_empty() && !response.created && !response.canceled);
             // A compaction may have overtaken a watch between the request and this answer.
-            let told = |((of, _), client): &(&(StreamId, i64), &Client)| {
-                *of == stream && client.created && !client.canceled && !client.ending
+            let is_active = |((owner, _), client): &(&(StreamId, i64), &Client)| {
+                *owner == stream && client.created && !client.canceled && !client.cancel_requested
             };
-            for ((_, id), client) in self.clients.iter().filter(told) {
+            for ((_, id), client) in self.clients.iter().filter(is_active) {
                 assert!(
-                    self.has_all(client, revision),
+                    self.has_received_all(client, revision),
                     "watch {id}: progress {revision} overtook events"
                 );
                 assert!(
@@ -42,15 +42,15 @@ impl World {
             for (_, client) in self
                 .clients
                 .iter_mut()
-                .filter(|((of, _), client)| *of == stream && client.created)
+                .filter(|((owner, _), client)| *owner == stream && client.created)
             {
-                assert!(client.promised <= revision, "progress never falls");
+                assert!(client.progress_revision <= revision, "progress never falls");
                 assert!(
                     client.delivered <= revision,
                     "progress is not below what came before it"
                 );
-                client.promised = revision;
-                self.facts += 1;
+                client.progress_revision = revision;
+                self.checks_done += 1;
             }
             return;
         }
@@ -69,21 +69,24 @@ impl World {
                 client.request.progress_notify,
                 "only who asked is told progress"
             );
-            assert!(self.has_all(&client, revision) && revision >= client.request.start_revision);
-            assert!(client.promised <= revision);
+            assert!(
+                self.has_received_all(&client, revision)
+                    && revision >= client.request.start_revision
+            );
+            assert!(client.progress_revision <= revision);
             assert!(
                 client.delivered <= revision,
                 "progress is not below what came before it"
             );
-            client.promised = revision;
+            client.progress_revision = revision;
         } else {
             self.check_events(&mut client, &response);
             assert!(
-                self.has_all(&client, revision),
+                self.has_received_all(&client, revision),
                 "the header's revision is true"
             );
         }
-        self.facts += 1;
+        self.checks_done += 1;
         self.clients.insert((stream, response.watch_id), client);
     }
 
@@ -98,13 +101,13 @@ impl World {
             (0, "")
         );
         assert!(
-            client.first.max(client.promised + 1) < response.compact_revision,
+            client.first.max(client.progress_revision + 1) < response.compact_revision,
             "nothing it wants was compacted"
         );
         let since = self
             .history
             .iter()
-            .filter(|made| made.main > client.drained);
+            .filter(|expected| expected.main > client.drained);
         assert!(
             client.drained == 0 || since.count() > 3,
             "a live watch was cancelled although it read everything"
@@ -117,38 +120,42 @@ impl World {
             "events only while the watch lives"
         );
         for event in &response.events {
-            let rest = &self.history[client.seen..];
+            let rest = &self.history[client.history_position..];
             let skipped = rest
                 .iter()
-                .position(|made| Self::wanted(client, made))
+                .position(|expected| Self::matches_watch(client, expected))
                 .expect("no event twice");
-            let made = &rest[skipped];
-            client.seen += skipped + 1;
-            client.delivered = made.main;
-            assert_eq!(event.kv.as_ref(), Some(&made.kv));
-            assert_eq!(event.r#type == 1, made.kv.create_revision == 0);
+            let expected = &rest[skipped];
+            client.history_position += skipped + 1;
+            client.delivered = expected.main;
+            assert_eq!(event.kv.as_ref(), Some(&expected.kv));
+            assert_eq!(event.r#type == 1, expected.kv.create_revision == 0);
             assert!(
-                made.main > client.promised,
+                expected.main > client.progress_revision,
                 "an event came after progress had passed it"
             );
             let compacted = self.store.compact_revision().0;
             match &event.prev_kv {
                 Some(_) => {
                     assert!(client.request.prev_kv);
-                    assert_eq!(event.prev_kv, made.previous);
+                    assert_eq!(event.prev_kv, expected.previous);
                 }
                 None => assert!(
-                    !client.request.prev_kv || made.previous.is_none() || made.main - 1 < compacted,
+                    !client.request.prev_kv
+                        || expected.previous.is_none()
+                        || expected.main - 1 < compacted,
                     "the previous value is missing"
                 ),
             }
         }
-        let last = &self.history[client.seen - 1];
-        let rest = self.history[client.seen..]
+        let last = &self.history[client.history_position - 1];
+        let rest = self.history[client.history_position..]
             .iter()
-            .take_while(|made| made.main == last.main);
+            .take_while(|expected| expected.main == last.main);
         assert!(
-            !rest.clone().any(|made| Self::wanted(client, made)),
+            !rest
+                .clone()
+                .any(|expected| Self::matches_watch(client, expected)),
             "a revision was torn apart"
         );
     }

@@ -40,16 +40,16 @@ enum Step {
     Apply(Entry),
     /// A snapshot with these entries replaces the store.
     Snapshot(Vec<Entry>),
-    Sweep(u8),
+    CompactStep(u8),
     Create(Create),
     Cancel(u8),
-    AskProgress(u8),
+    RequestProgress(u8),
     Advance,
     Pull {
         stream: u8,
         responses: u8,
     },
-    Pass,
+    AdvanceClock,
     Reopen(u8),
 }
 
@@ -83,13 +83,13 @@ fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         12 => entry().prop_map(Step::Apply),
         1 => prop::collection::vec(entry(), 0..12).prop_map(Step::Snapshot),
-        2 => any::<u8>().prop_map(Step::Sweep),
+        2 => any::<u8>().prop_map(Step::CompactStep),
         4 => create().prop_map(Step::Create),
         1 => any::<u8>().prop_map(Step::Cancel),
-        2 => (0..2u8).prop_map(Step::AskProgress),
+        2 => (0..2u8).prop_map(Step::RequestProgress),
         6 => Just(Step::Advance),
         6 => (0..2u8, 1..12u8).prop_map(|(stream, responses)| Step::Pull { stream, responses }),
-        1 => Just(Step::Pass),
+        1 => Just(Step::AdvanceClock),
         1 => (0..2u8).prop_map(Step::Reopen),
     ]
 }
@@ -102,16 +102,16 @@ fn run(steps: Vec<Vec<Step>>) {
         }
         world.drain();
         for stream in world.streams {
-            world.ask(
+            world.send(
                 stream,
                 RequestUnion::ProgressRequest(pb::WatchProgressRequest {}),
             );
-            let of = |((id, _), _): &(&(StreamId, i64), &Client)| *id == stream;
+            let on_stream = |((id, _), _): &(&(StreamId, i64), &Client)| *id == stream;
             let future = |client: &Client| client.request.start_revision > world.revision();
             let clients: Vec<_> = world
                 .clients
                 .iter()
-                .filter(of)
+                .filter(on_stream)
                 .map(|(_, client)| client)
                 .collect();
             let expected = !clients.is_empty()
@@ -131,7 +131,7 @@ fn run(steps: Vec<Vec<Step>>) {
 
 proptest! {
     #[test]
-    fn delivered_is_the_history_filtered(
+    fn delivered_events_equal_the_filtered_history(
         steps in prop::collection::vec(prop::collection::vec(step(), 1..80), 1..4),
     ) {
         run(steps);

@@ -11,7 +11,7 @@ use crate::types::{LeaseId, Revision};
 
 /// An event as it was made, with the value before.
 #[derive(Clone, Debug)]
-pub(super) struct Made {
+pub(super) struct ModelEvent {
     pub(super) main: i64,
     pub(super) key: Vec<u8>,
     pub(super) kv: mvccpb::KeyValue,
@@ -25,15 +25,15 @@ pub(super) struct Client {
     /// The revisions that it must see begin here.
     pub(super) first: i64,
     /// Events of the model that it has seen or need not see.
-    pub(super) seen: usize,
+    pub(super) history_position: usize,
     pub(super) created: bool,
     pub(super) canceled: bool,
     /// It has asked for its end: what it has not got yet is dropped.
-    pub(super) ending: bool,
+    pub(super) cancel_requested: bool,
     /// The revision of the last event that came.
     pub(super) delivered: i64,
     /// Nothing up to here may come any more.
-    pub(super) promised: i64,
+    pub(super) progress_revision: i64,
     /// The store had this revision when everything had been pulled; 0 if it was replaced since.
     pub(super) drained: i64,
 }
@@ -42,14 +42,14 @@ pub(super) struct Client {
 pub(super) struct World {
     pub(super) store: Store,
     pub(super) entries: Vec<Entry>,
-    pub(super) history: Vec<Made>,
+    pub(super) history: Vec<ModelEvent>,
     pub(super) hub: Hub,
     pub(super) now: Time,
     pub(super) streams: [StreamId; 2],
     pub(super) clients: BTreeMap<(StreamId, i64), Client>,
     /// A response of which parts are missing.
     pub(super) partial: BTreeMap<StreamId, pb::WatchResponse>,
-    pub(super) facts: usize,
+    pub(super) checks_done: usize,
 }
 
 impl World {
@@ -69,7 +69,7 @@ impl World {
             streams,
             clients: BTreeMap::new(),
             partial: BTreeMap::new(),
-            facts: 0,
+            checks_done: 0,
         }
     }
 
@@ -77,10 +77,10 @@ impl World {
         self.store.revision().0
     }
 
-    fn apply(store: &mut Store, history: Option<&mut Vec<Made>>, entry: &Entry) {
+    fn apply(store: &mut Store, history: Option<&mut Vec<ModelEvent>>, entry: &Entry) {
         match entry {
             Entry::Txn(writes) => {
-                let mut made = Vec::new();
+                let mut events = Vec::new();
                 let mut txn = store.begin();
                 for (number, (key, value)) in writes.iter().enumerate() {
                     let key = vec![b'a' + key];
@@ -107,7 +107,7 @@ impl World {
                             ..Default::default()
                         };
                         let kv = txn.get(&key).unwrap_or(deleted);
-                        made.push(Made {
+                        events.push(ModelEvent {
                             main,
                             key,
                             kv,
@@ -117,11 +117,11 @@ impl World {
                 }
                 txn.end();
                 if let Some(history) = history {
-                    history.extend(made);
+                    history.extend(events);
                 }
             }
-            Entry::Compact(part) => {
-                let revision = store.revision().0 * i64::from(*part) / 100;
+            Entry::Compact(percent) => {
+                let revision = store.revision().0 * i64::from(*percent) / 100;
                 // Refused when it is compacted already; just as well.
                 let _ = store.compact(Revision(revision));
             }
@@ -183,15 +183,15 @@ impl World {
         let client = Client {
             request: request.clone(),
             first,
-            seen: 0,
+            history_position: 0,
             created: false,
             canceled: false,
-            ending: false,
+            cancel_requested: false,
             delivered: 0,
-            promised: 0,
+            progress_revision: 0,
             drained: 0,
         };
-        self.ask(stream, RequestUnion::CreateRequest(request));
+        self.send(stream, RequestUnion::CreateRequest(request));
         // The id 0 means "choose one", and the hub counts on from the ids it chose before.
         let chosen = self.hub.streams[&stream].watches.iter();
         let newest = chosen
@@ -200,7 +200,7 @@ impl World {
         self.clients.insert((stream, *newest.0), client);
     }
 
-    pub(super) fn ask(&mut self, stream: StreamId, request: RequestUnion) {
+    pub(super) fn send(&mut self, stream: StreamId, request: RequestUnion) {
         let request = pb::WatchRequest {
             request_union: Some(request),
         };
@@ -242,7 +242,7 @@ impl World {
                 self.entries.push(entry);
             }
             Step::Snapshot(entries) => self.install_snapshot(entries),
-            Step::Sweep(rows) => {
+            Step::CompactStep(rows) => {
                 self.store.compact_step(usize::from(rows));
             }
             Step::Create(create) => self.create(&create),
@@ -256,17 +256,17 @@ impl World {
                 self.clients
                     .get_mut(&(stream, id))
                     .expect("just chosen")
-                    .ending = true;
+                    .cancel_requested = true;
                 // What was pulled in part is still completed; then there is the answer and nothing else.
-                self.ask(
+                self.send(
                     stream,
                     RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: id }),
                 );
-                while self.pull_cancelled(stream, id) {}
+                while self.pull_until_canceled(stream, id) {}
             }
-            Step::AskProgress(stream) => {
+            Step::RequestProgress(stream) => {
                 let request = RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
-                self.ask(self.streams[usize::from(stream)], request);
+                self.send(self.streams[usize::from(stream)], request);
             }
             Step::Advance => self.hub.advance(self.now, &self.store.view()),
             Step::Pull { stream, responses } => {
@@ -275,7 +275,7 @@ impl World {
                     self.pull(stream);
                 }
             }
-            Step::Pass => self.now = self.now.after(Duration::from_millis(700)),
+            Step::AdvanceClock => self.now = self.now.after(Duration::from_millis(700)),
             Step::Reopen(number) => {
                 let old = std::mem::replace(
                     &mut self.streams[usize::from(number)],
@@ -290,18 +290,18 @@ impl World {
     }
 
     /// Pulls until a watch is gone; answers whether it is still there.
-    fn pull_cancelled(&mut self, stream: StreamId, id: i64) -> bool {
+    fn pull_until_canceled(&mut self, stream: StreamId, id: i64) -> bool {
         let view = self.store.view();
-        let queue_ends_with_answer = |response: &pb::WatchResponse| {
+        let is_cancel_response = |response: &pb::WatchResponse| {
             response.watch_id == id && response.canceled && response.compact_revision == 0
         };
-        if self.partial.contains_key(&stream) || !self.hub.streams[&stream].parts.is_empty() {
+        if self.partial.contains_key(&stream) || !self.hub.streams[&stream].fragments.is_empty() {
             return self.pull(stream);
         }
         let Some(response) = self.hub.next(stream, &view) else {
             return true;
         };
-        if queue_ends_with_answer(&response) {
+        if is_cancel_response(&response) {
             self.clients.remove(&(stream, id));
             return false;
         }
@@ -330,7 +330,7 @@ impl World {
             for stream in self.streams {
                 while self.pull(stream) {}
             }
-            if self.hub.ready().is_empty() && !self.hub.lags {
+            if self.hub.ready().is_empty() && !self.hub.lagging {
                 break;
             }
         }
@@ -341,7 +341,7 @@ impl World {
         }
         for (key, client) in &self.clients {
             assert!(
-                client.canceled || self.has_all(client, revision),
+                client.canceled || self.has_received_all(client, revision),
                 "watch {key:?} missed something: {client:?}"
             );
         }

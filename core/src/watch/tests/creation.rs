@@ -5,7 +5,7 @@ use expect_test::expect;
 use super::*;
 
 #[test]
-fn watch_sees_what_comes_after_its_creation() {
+fn watch_receives_events_after_its_creation() {
     let mut world = World::new();
     world.create(watch("a", ""));
     world.put("a", "2");
@@ -17,7 +17,7 @@ fn watch_sees_what_comes_after_its_creation() {
 }
 
 #[test]
-fn write_before_the_creation_is_not_seen_even_if_the_hub_did_not_know_it() {
+fn undispatched_write_before_creation_is_not_delivered() {
     let mut world = World::new();
     world.create(watch("b", ""));
     world.advance();
@@ -31,7 +31,7 @@ fn write_before_the_creation_is_not_seen_even_if_the_hub_did_not_know_it() {
 }
 
 #[test]
-fn ids_are_given_out_from_zero_and_skip_those_in_use() {
+fn ids_are_assigned_from_zero_and_skip_used_ones() {
     let mut world = World::new();
     for watch_id in [0, 1, 0, 5, 5, 0, -7] {
         world.create(pb::WatchCreateRequest {
@@ -61,7 +61,7 @@ fn ids_are_given_out_from_zero_and_skip_those_in_use() {
 }
 
 #[test]
-fn an_id_that_is_used_again_gets_nothing_of_the_watch_before() {
+fn reused_id_receives_no_events_of_the_previous_watch() {
     let mut world = World::new();
     let named = |key| pb::WatchCreateRequest {
         watch_id: 5,
@@ -80,8 +80,8 @@ fn an_id_that_is_used_again_gets_nothing_of_the_watch_before() {
         world.put("a", "nobody's");
         world.put("b", "new");
         world.advance();
-        let told = world.pull_all();
-        let events = told.iter().flat_map(|response| &response.events);
+        let responses = world.pull_all();
+        let events = responses.iter().flat_map(|response| &response.events);
         let keys: Vec<_> = events
             .map(|event| &event.kv.as_ref().unwrap().key[..])
             .collect();
@@ -93,7 +93,7 @@ fn an_id_that_is_used_again_gets_nothing_of_the_watch_before() {
 }
 
 #[test]
-fn watch_from_the_past_replays_it() {
+fn past_start_revision_replays_history() {
     let mut world = World::new();
     world.put("a", "2");
     world.put("c", "1");
@@ -132,7 +132,7 @@ fn watch_from_the_future_waits_for_its_revision() {
 }
 
 #[test]
-fn creation_that_cannot_be_is_answered_and_the_stream_lives_on() {
+fn invalid_create_is_rejected_and_the_stream_stays_open() {
     let mut world = World::new();
     world.create(pb::WatchCreateRequest {
         start_revision: -1,
@@ -140,7 +140,7 @@ fn creation_that_cannot_be_is_answered_and_the_stream_lives_on() {
     });
     world.create(watch("b", "a"));
     world.create(watch("a", "a"));
-    world.ask_progress();
+    world.request_progress();
     world.hub.handle(
         world.now,
         world.stream,
@@ -156,7 +156,7 @@ fn creation_that_cannot_be_is_answered_and_the_stream_lives_on() {
 }
 
 #[test]
-fn refusal_shows_the_whole_status() {
+fn cancel_reason_contains_the_full_grpc_status() {
     let mut world = World::new();
     let view = world.store.view();
     for error in [
@@ -212,7 +212,7 @@ fn ranges_are_half_open_and_zero_means_no_end() {
 }
 
 #[test]
-fn cancel_is_answered_once_and_nothing_follows_it() {
+fn cancel_gets_one_response_and_no_later_events() {
     let mut world = World::new();
     world.create(watch("a", ""));
     world.advance();

@@ -76,8 +76,8 @@ fn filtered_events_are_not_sent_at_all() {
         let lines: Vec<_> = world
             .pull_all()
             .iter()
-            .filter(|answer| !answer.created)
-            .map(show)
+            .filter(|response| !response.created)
+            .map(format_response)
             .collect();
         if behind {
             assert_eq!(lines, ["1 rev 4 | a=1 @2 | a=2 @4", "0 rev 5 | -a @5"]);
@@ -88,7 +88,7 @@ fn filtered_events_are_not_sent_at_all() {
 }
 
 #[test]
-fn events_of_one_revision_come_in_one_response_in_their_order() {
+fn events_of_one_revision_share_a_response_in_order() {
     for behind in [false, true] {
         let mut world = World::new();
         let start_revision = if behind { 4 } else { 0 };
@@ -119,7 +119,7 @@ fn events_of_one_revision_come_in_one_response_in_their_order() {
 }
 
 #[test]
-fn catching_up_goes_in_batches_of_a_thousand_revisions() {
+fn catch_up_batches_are_limited_to_1000_revisions() {
     let mut world = World::new();
     world.hub.config.response_bytes_max = 1 << 30;
     for _ in 0..2500 {
@@ -127,13 +127,13 @@ fn catching_up_goes_in_batches_of_a_thousand_revisions() {
     }
     world.hub.config.response_bytes_max = usize::MAX;
     let view = world.store.view();
-    let (rows, next) = events::revisions(&view, 4, 2503, 1 << 20);
+    let (rows, next) = events::read_revisions(&view, 4, 2503, 1 << 20);
     assert_eq!((rows.len(), next), (2500, 2504));
     let mut batch = deliver::Batch::new(usize::MAX);
     let taken = rows.iter().take_while(|row| {
         let fits = batch.accepts(row.main);
         if fits {
-            batch.add(row.main, events::event_of((*row).clone()));
+            batch.add(row.main, events::to_event((*row).clone()));
         }
         fits
     });
@@ -141,7 +141,7 @@ fn catching_up_goes_in_batches_of_a_thousand_revisions() {
 }
 
 #[test]
-fn large_responses_are_split_between_events_for_those_who_ask() {
+fn large_responses_are_fragmented_on_request() {
     let large = "x".repeat(400);
     let huge = "y".repeat(3000);
     let mut world = World::new();
@@ -171,7 +171,7 @@ fn large_responses_are_split_between_events_for_those_who_ask() {
 }
 
 #[test]
-fn fragments_are_smaller_than_the_limit_and_nothing_else_comes_between() {
+fn fragments_respect_the_size_limit_and_preserve_events() {
     let mut response = pb::WatchResponse {
         watch_id: 3,
         ..with_revision(9)

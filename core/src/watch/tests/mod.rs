@@ -82,7 +82,7 @@ impl World {
         self.store.compact_step(usize::MAX);
     }
 
-    fn ask(&mut self, request: RequestUnion) {
+    fn send(&mut self, request: RequestUnion) {
         let request = pb::WatchRequest {
             request_union: Some(request),
         };
@@ -91,24 +91,24 @@ impl World {
     }
 
     fn create(&mut self, request: pb::WatchCreateRequest) {
-        self.ask(RequestUnion::CreateRequest(request));
+        self.send(RequestUnion::CreateRequest(request));
     }
 
     fn cancel(&mut self, watch_id: i64) {
-        self.ask(RequestUnion::CancelRequest(pb::WatchCancelRequest {
+        self.send(RequestUnion::CancelRequest(pb::WatchCancelRequest {
             watch_id,
         }));
     }
 
-    fn ask_progress(&mut self) {
-        self.ask(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
+    fn request_progress(&mut self) {
+        self.send(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
     }
 
     fn advance(&mut self) {
         loop {
             self.hub.advance(self.now, &self.store.view());
             self.hub.check();
-            if !self.hub.lags {
+            if !self.hub.lagging {
                 return;
             }
         }
@@ -135,7 +135,7 @@ impl World {
     }
 
     fn check_pulled(&mut self, expected: Expect) {
-        let lines: Vec<_> = self.pull_all().iter().map(show).collect();
+        let lines: Vec<_> = self.pull_all().iter().map(format_response).collect();
         expected.assert_eq(&lines.join("\n"));
     }
 
@@ -145,7 +145,7 @@ impl World {
     }
 }
 
-fn show(response: &pb::WatchResponse) -> String {
+fn format_response(response: &pb::WatchResponse) -> String {
     let mut line = format!(
         "{} rev {}",
         response.watch_id,

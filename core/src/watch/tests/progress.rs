@@ -7,12 +7,12 @@ use super::*;
 #[test]
 fn progress_of_the_stream_needs_all_its_watches_to_be_synced() {
     let mut world = World::new();
-    world.ask_progress();
+    world.request_progress();
     world.check(expect![""]);
     world.create(watch("a", ""));
-    world.ask_progress();
+    world.request_progress();
     world.put("a", "2");
-    world.ask_progress();
+    world.request_progress();
     world.check(expect![[r#"
         0 rev 3 created
         -1 rev 3
@@ -22,21 +22,21 @@ fn progress_of_the_stream_needs_all_its_watches_to_be_synced() {
         start_revision: 2,
         ..watch("a", "")
     });
-    world.ask_progress();
+    world.request_progress();
     world.check(expect![[r#"
         1 rev 4 created
         1 rev 4 | a=1 @2 | a=2 @4"#]]);
-    world.ask_progress();
+    world.request_progress();
     world.create(pb::WatchCreateRequest {
         start_revision: 7,
         ..watch("a", "")
     });
-    world.ask_progress();
+    world.request_progress();
     world.put("b", "2");
     world.put("b", "2");
-    world.ask_progress();
+    world.request_progress();
     world.put("b", "2");
-    world.ask_progress();
+    world.request_progress();
     world.check(expect![[r#"
         -1 rev 4
         2 rev 4 created
@@ -44,11 +44,11 @@ fn progress_of_the_stream_needs_all_its_watches_to_be_synced() {
 }
 
 #[test]
-fn progress_that_was_asked_for_before_a_watch_says_nothing_of_it() {
+fn progress_does_not_cover_a_watch_created_after_the_request() {
     let mut world = World::new();
     world.create(watch("a", ""));
     world.advance();
-    world.ask_progress();
+    world.request_progress();
     // Its first event is older than what the progress speaks of.
     world.create(pb::WatchCreateRequest {
         start_revision: 3,
@@ -69,11 +69,11 @@ fn progress_stays_between_the_events_before_and_after_it() {
     world.put("a", "4");
     world.put("b", "5");
     world.advance();
-    world.ask_progress();
+    world.request_progress();
     world.put("a", "6");
     world.put("b", "7");
     world.advance();
-    world.ask_progress();
+    world.request_progress();
     world.check(expect![[r#"
         0 rev 3 created
         1 rev 3 created
@@ -86,14 +86,14 @@ fn progress_stays_between_the_events_before_and_after_it() {
 }
 
 #[test]
-fn progress_stays_in_its_place_when_a_watch_falls_behind_after_it() {
+fn progress_stays_ordered_when_a_watch_falls_behind() {
     let mut world = World::new();
     world.create(watch("a", ""));
     for value in ["4", "5"] {
         world.put("a", value);
     }
     world.advance();
-    world.ask_progress();
+    world.request_progress();
     for value in ["6", "7", "8", "9", "10", "11"] {
         world.put("a", value);
     }
@@ -106,7 +106,7 @@ fn progress_stays_in_its_place_when_a_watch_falls_behind_after_it() {
 }
 
 #[test]
-fn quiet_watches_are_told_progress_at_each_tick() {
+fn idle_watches_receive_progress_at_each_tick() {
     let mut world = World::new();
     world.create(pb::WatchCreateRequest {
         progress_notify: true,
@@ -156,7 +156,7 @@ fn quiet_watches_are_told_progress_at_each_tick() {
 }
 
 #[test]
-fn unread_progress_does_not_pile_up() {
+fn unread_progress_notifications_are_bounded() {
     let mut world = World::new();
     world.create(pb::WatchCreateRequest {
         progress_notify: true,
@@ -170,7 +170,7 @@ fn unread_progress_does_not_pile_up() {
         world.hub.ready();
     }
     for _ in 0..1000 {
-        world.ask_progress();
+        world.request_progress();
     }
-    assert_eq!(world.pull_all().len(), ANSWERS_WAITING_MAX);
+    assert_eq!(world.pull_all().len(), QUEUED_RESPONSES_MAX);
 }

@@ -5,7 +5,7 @@ use expect_test::expect;
 use super::*;
 
 #[test]
-fn watch_below_the_compaction_is_created_then_cancelled_and_keeps_its_id() {
+fn compacted_watch_is_created_then_canceled_and_keeps_its_id() {
     let mut world = World::new();
     world.put("a", "2"); // 4
     world.put("a", "3"); // 5
@@ -22,7 +22,7 @@ fn watch_below_the_compaction_is_created_then_cancelled_and_keeps_its_id() {
         1 rev 5 created
         1 rev 5 | a=2 @4 | a=3 @5"#]]);
 
-    world.ask_progress();
+    world.request_progress();
     world.create(pb::WatchCreateRequest {
         watch_id: 0,
         ..watch("a", "")
@@ -30,14 +30,14 @@ fn watch_below_the_compaction_is_created_then_cancelled_and_keeps_its_id() {
     world.check(expect!["2 rev 5 created"]);
     world.cancel(0);
     world.cancel(0);
-    world.ask_progress();
+    world.request_progress();
     world.check(expect![[r#"
         0 rev 5 canceled
         -1 rev 5"#]]);
 }
 
 #[test]
-fn slow_watch_is_cancelled_when_a_compaction_overtakes_it() {
+fn slow_watch_is_canceled_by_compaction() {
     let mut world = World::new();
     world.create(watch("a", ""));
     for _ in 0..20 {
@@ -51,7 +51,7 @@ fn slow_watch_is_cancelled_when_a_compaction_overtakes_it() {
 }
 
 #[test]
-fn each_of_many_watches_that_a_compaction_has_overtaken_is_told_once() {
+fn each_compacted_watch_is_canceled_exactly_once() {
     let mut world = World::new();
     for _ in 0..10 {
         world.put("a", "x");
@@ -64,9 +64,9 @@ fn each_of_many_watches_that_a_compaction_has_overtaken_is_told_once() {
         });
     }
     world.advance();
-    let told = world.pull_all();
-    let cancelled = told.iter().filter(|response| response.canceled);
-    let mut ids: Vec<_> = cancelled.map(|response| response.watch_id).collect();
+    let responses = world.pull_all();
+    let canceled = responses.iter().filter(|response| response.canceled);
+    let mut ids: Vec<_> = canceled.map(|response| response.watch_id).collect();
     ids.sort_unstable();
     assert_eq!(ids, (0..100).collect::<Vec<_>>());
     world.put("a", "x");
@@ -74,7 +74,7 @@ fn each_of_many_watches_that_a_compaction_has_overtaken_is_told_once() {
 }
 
 #[test]
-fn live_watch_misses_nothing_when_all_is_compacted_before_the_hub_looks() {
+fn live_watch_receives_events_compacted_before_dispatch() {
     let mut world = World::new();
     world.create(watch("a", ""));
     world.put("a", "2");
@@ -92,7 +92,7 @@ fn live_watch_misses_nothing_when_all_is_compacted_before_the_hub_looks() {
 }
 
 #[test]
-fn hub_wants_news_until_it_keeps_nothing_for_its_last_watch() {
+fn hub_follows_the_store_until_its_pin_is_released() {
     let mut world = World::new();
     assert!(!world.hub.follows_store());
     world.create(watch("a", ""));
@@ -105,7 +105,7 @@ fn hub_wants_news_until_it_keeps_nothing_for_its_last_watch() {
 }
 
 #[test]
-fn tombstone_at_the_boundary_is_still_seen() {
+fn tombstone_at_the_compact_revision_is_delivered() {
     let mut world = World::new();
     world.delete("a"); // 4
     world.compact(4);
@@ -132,7 +132,7 @@ fn snapshot(revision: i64, compacted: i64) -> Store {
 }
 
 #[test]
-fn snapshot_that_has_forgotten_cancels_present_watches_and_keeps_future_ones() {
+fn compacted_snapshot_cancels_current_watches_and_keeps_future_ones() {
     let mut world = World::new();
     world.create(watch("a", ""));
     world.create(watch("a", ""));
@@ -151,7 +151,7 @@ fn snapshot_that_has_forgotten_cancels_present_watches_and_keeps_future_ones() {
         0 rev 0 canceled compacted 9
         1 rev 0 canceled compacted 9
         3 rev 0 canceled compacted 9"#]]);
-    world.ask_progress();
+    world.request_progress();
     world.check(expect![""]);
     for _ in 0..20 {
         world.put("a", "later");
@@ -160,7 +160,7 @@ fn snapshot_that_has_forgotten_cancels_present_watches_and_keeps_future_ones() {
 }
 
 #[test]
-fn snapshot_that_remembers_lets_watches_go_on_without_a_repetition() {
+fn snapshot_with_history_resumes_watches_without_duplicates() {
     let mut world = World::new();
     world.create(watch("a", ""));
     world.advance();
@@ -172,9 +172,9 @@ fn snapshot_that_remembers_lets_watches_go_on_without_a_repetition() {
 }
 
 #[test]
-fn stream_that_does_not_read_its_answers_is_not_read() {
+fn unread_responses_apply_backpressure_to_requests() {
     let mut world = World::new();
-    for _ in 0..ANSWERS_WAITING_MAX {
+    for _ in 0..QUEUED_RESPONSES_MAX {
         assert!(world.hub.accepts(world.stream));
         world.create(watch("a", ""));
     }
@@ -184,7 +184,7 @@ fn stream_that_does_not_read_its_answers_is_not_read() {
 }
 
 #[test]
-fn stream_is_named_once_until_it_is_looked_at() {
+fn ready_returns_a_stream_once_per_new_output() {
     let mut world = World::new();
     world.create(watch("a", ""));
     let other = world.hub.open(Time(0));
@@ -232,7 +232,7 @@ fn watch_that_is_not_read_costs_no_memory() {
 }
 
 #[test]
-fn watches_that_nobody_reads_hold_up_neither_writes_nor_other_watches() {
+fn unread_watches_block_neither_writes_nor_other_watches() {
     let mut world = World::new();
     for _ in 0..100 {
         world.create(watch("a", ""));
@@ -252,13 +252,13 @@ fn watches_that_nobody_reads_hold_up_neither_writes_nor_other_watches() {
         0 rev 13 created
         0 rev 14 | a=seen @14"#]]);
     world.stream = unread;
-    let told = world.pull_all();
-    let events = told.iter().map(|response| response.events.len());
+    let responses = world.pull_all();
+    let events = responses.iter().map(|response| response.events.len());
     assert_eq!(events.sum::<usize>(), 100 * 11, "they miss nothing");
 }
 
 #[test]
-fn hub_may_move_between_threads() {
-    fn moves<T: Send>() {}
-    moves::<Hub>();
+fn hub_is_send() {
+    fn assert_send<T: Send>() {}
+    assert_send::<Hub>();
 }

@@ -2,11 +2,11 @@
 
 use serde::Serialize;
 
-use super::page::{Labels, Page};
+use super::metrics::{Labels, Metrics};
 
 /// One of them, and what it has cost in the last minute, each second.
 #[derive(Debug, Default, Serialize)]
-pub(in crate::commands) struct Client {
+pub(in crate::commands) struct ClientUsage {
     pub(in crate::commands) user: String,
     pub(in crate::commands) address: String,
     pub(in crate::commands) agent: String,
@@ -18,21 +18,21 @@ pub(in crate::commands) struct Client {
 }
 
 /// The first has cost the most. None are known of etcd's members.
-pub(in crate::commands) fn largest(page: &Page<'_>) -> Vec<Client> {
-    let client = |(labels, processor): (Labels, f64)| {
+pub(in crate::commands) fn by_cpu_usage(page: &Metrics<'_>) -> Vec<ClientUsage> {
+    let client = |(labels, cpu): (Labels, f64)| {
         let number = |name| {
             let mut series = page.series(name);
-            series.find_map(|(others, number)| (others == labels).then_some(number))
+            series.find_map(|(series_labels, number)| (series_labels == labels).then_some(number))
         };
-        let label = |wanted| {
-            let found = labels.iter().find(|(name, _)| name == wanted);
+        let label = |label_name| {
+            let found = labels.iter().find(|(name, _)| name == label_name);
             found.map(|(_, value)| value.clone()).unwrap_or_default()
         };
-        Client {
+        ClientUsage {
             user: label("user"),
             address: label("address"),
             agent: label("agent"),
-            processor,
+            processor: cpu,
             requests: number("quorate_client_requests_per_second").unwrap_or_default(),
             received_bytes: number("quorate_client_received_bytes_per_second").unwrap_or_default(),
             sent_bytes: number("quorate_client_sent_bytes_per_second").unwrap_or_default(),
@@ -40,11 +40,11 @@ pub(in crate::commands) fn largest(page: &Page<'_>) -> Vec<Client> {
     };
     let series = page.series("quorate_client_processor_ratio");
     let mut clients: Vec<_> = series.map(client).collect();
-    clients.sort_by(|one, other| other.processor.total_cmp(&one.processor));
+    clients.sort_by(|a, b| b.processor.total_cmp(&a.processor));
     clients
 }
 
-impl Client {
+impl ClientUsage {
     /// For people, who should see it escaped: who it is.
     pub(in crate::commands) fn name(&self) -> String {
         let Self {

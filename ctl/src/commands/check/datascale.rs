@@ -2,8 +2,8 @@
 
 use super::progress::Progress;
 use super::writers::Writers;
-use super::{Trial, Workload, failed, say};
-use crate::commands::tenure::{Ending, failure};
+use super::{LoadCheck, Workload, print, silent_failure};
+use crate::commands::lease_session::{ShutdownSignal, general_failure};
 use crate::failure::Failure;
 
 const KEY_BYTES: usize = 512;
@@ -11,23 +11,23 @@ const VALUE_BYTES: usize = 512;
 const METRIC: &str = "process_resident_memory_bytes";
 
 /// The first signal ends the load, the second one all of it.
-pub(super) async fn run(trial: &Trial, workload: Workload) -> Result<(), Failure> {
+pub(super) async fn run(check: &LoadCheck, workload: Workload) -> Result<(), Failure> {
     let Workload { clients, keys, .. } = workload;
-    let mut writers = Writers::new(trial, clients, KEY_BYTES, VALUE_BYTES).await?;
-    let before = resident_bytes(trial, "before").await?;
-    say(&format!(
+    let mut writers = Writers::new(check, clients, KEY_BYTES, VALUE_BYTES).await?;
+    let before = resident_bytes(check, "before").await?;
+    print(&format!(
         "Start data scale check for work load [{keys} key-value pairs, {} bytes per key-value, {clients} concurrent \
          clients].\n",
         KEY_BYTES + VALUE_BYTES
     ))?;
-    let mut ending = Ending::new()?;
+    let mut shutdown = ShutdownSignal::new()?;
     let is_complete = tokio::select! {
         () = load(&mut writers, keys) => true,
-        () = ending.asked() => false,
+        () = shutdown.recv() => false,
     };
     tokio::select! {
-        result = conclude(trial, writers, before, is_complete) => result,
-        () = ending.asked() => Err(failure("context canceled")),
+        result = clean_up_and_report(check, writers, before, is_complete) => result,
+        () = shutdown.recv() => Err(general_failure("context canceled")),
     }
 }
 
@@ -39,51 +39,51 @@ async fn load(writers: &mut Writers, keys: u64) {
     }
 }
 
-async fn conclude(
-    trial: &Trial,
+async fn clean_up_and_report(
+    check: &LoadCheck,
     writers: Writers,
     before: f64,
     is_complete: bool,
 ) -> Result<(), Failure> {
-    let figures = writers.finish().await;
-    let after = resident_bytes(trial, "after").await;
+    let stats = writers.finish().await;
+    let after = resident_bytes(check, "after").await;
     // Also when nothing can be said about them.
-    let deleted = trial.delete_keys().await;
-    trial
-        .compact(deleted.map_err(|error| Failure::call(&error))?)
+    let deleted = check.delete_keys().await;
+    check
+        .compact(deleted.map_err(|error| Failure::rpc(&error))?)
         .await?;
-    trial.defragment().await?;
+    check.defragment().await?;
     if !is_complete {
-        return Err(failure("context canceled"));
+        return Err(general_failure("context canceled"));
     }
     let used = (after? - before) / f64::from(1 << 20);
-    let complaints = figures.complaints();
-    if !complaints.is_empty() {
-        say(&complaints)?;
-        return Err(failed());
+    let errors = stats.error_report();
+    if !errors.is_empty() {
+        print(&errors)?;
+        return Err(silent_failure());
     }
-    say(&format!(
+    print(&format!(
         "PASS: Approximate system memory used : {used:.2} MB.\n"
     ))
 }
 
 /// What the first endpoint's process holds; says what is wrong when that cannot be told.
-async fn resident_bytes(trial: &Trial, when: &str) -> Result<f64, Failure> {
-    let read = trial.session.client.metrics().await;
+async fn resident_bytes(check: &LoadCheck, when: &str) -> Result<f64, Failure> {
+    let read = check.session.client.metrics().await;
     let read = read.map_err(|error| format!("fetch error: {error}"));
-    match read.and_then(|page| resident_bytes_of(&page)) {
+    match read.and_then(|metrics| parse_resident_bytes(&metrics)) {
         Ok(bytes) => Ok(bytes),
         Err(reason) => {
-            say(&format!(
+            print(&format!(
                 "{reason}\nFAIL: Could not read {METRIC} {when} the put operations.\n"
             ))?;
-            Err(failed())
+            Err(silent_failure())
         }
     }
 }
 
-fn resident_bytes_of(page: &str) -> Result<f64, String> {
-    let value = page.lines().find_map(|line| line.strip_prefix(METRIC));
+fn parse_resident_bytes(metrics: &str) -> Result<f64, String> {
+    let value = metrics.lines().find_map(|line| line.strip_prefix(METRIC));
     let value = value
         .ok_or_else(|| format!("could not find: {METRIC}"))?
         .trim();
@@ -96,15 +96,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_page_without_the_number_is_told_from_one_with_a_strange_one() {
-        let page = "# HELP process_resident_memory_bytes Resident.\nprocess_resident_memory_bytes 2.5e+06\n";
-        assert_eq!(resident_bytes_of(page), Ok(2_500_000.0));
+    fn missing_and_malformed_metrics_give_different_errors() {
+        let metrics = "# HELP process_resident_memory_bytes Resident.\nprocess_resident_memory_bytes 2.5e+06\n";
+        assert_eq!(parse_resident_bytes(metrics), Ok(2_500_000.0));
         assert_eq!(
-            resident_bytes_of("404 page not found"),
+            parse_resident_bytes("404 page not found"),
             Err("could not find: process_resident_memory_bytes".to_owned())
         );
         assert_eq!(
-            resident_bytes_of("process_resident_memory_bytes much"),
+            parse_resident_bytes("process_resident_memory_bytes much"),
             Err(
                 "parse error: process_resident_memory_bytes is \"much\", expected a number"
                     .to_owned()

@@ -7,16 +7,16 @@ use quorate_net::client::Client;
 use quorate_proto::etcdserverpb as pb;
 use serde::Serialize;
 
-use super::causes::{self, Answers, Cause};
-use super::{failed, say};
+use super::diagnosis::{self, Finding, MemberState};
+use super::{print, silent_failure};
 use crate::commands::endpoint;
-use crate::failure::{Exit, Failure, describe};
-use crate::globals::{Context, Patience};
+use crate::failure::{Exit, Failure, describe_error};
+use crate::globals::{CallTimeout, Context};
 use crate::output::Format;
 
 /// A member as it is shown.
 #[derive(Debug, Serialize)]
-struct Shown {
+struct MemberHealth {
     id: String,
     name: String,
     endpoint: String,
@@ -38,31 +38,31 @@ pub(in crate::commands) struct Member {
 }
 
 pub(super) async fn run(context: &Context) -> Result<(), Failure> {
-    let session = context.open(Patience::Short).await?;
+    let session = context.open(CallTimeout::FromFlag).await?;
     let members = members(&session.client).await?;
-    let answers = join_all(members.iter().map(ask)).await;
-    let statuses = answers.iter().flatten().map(|answers| &answers.status);
+    let states = join_all(members.iter().map(fetch_state)).await;
+    let statuses = states.iter().flatten().map(|states| &states.status);
     let committed = statuses.map(|status| status.raft_index).max().unwrap_or(0);
-    let now = now();
-    let shown: Vec<_> = members
+    let now = unix_now();
+    let report: Vec<_> = members
         .iter()
-        .zip(&answers)
-        .map(|(member, answers)| show(member, answers, committed, now))
+        .zip(&states)
+        .map(|(member, states)| diagnose(member, states, committed, now))
         .collect();
     if session.printer.format == Format::Json {
-        let text = serde_json::to_string(&shown).expect("it is plain data");
-        say(&format!("{text}\n"))?;
+        let text = serde_json::to_string(&report).expect("it is plain data");
+        print(&format!("{text}\n"))?;
     } else {
-        say(&text(&shown))?;
+        print(&format_report(&report))?;
     }
-    if shown.iter().any(|member| !member.problems.is_empty()) {
-        return Err(failed());
+    if report.iter().any(|member| !member.problems.is_empty()) {
+        return Err(silent_failure());
     }
     Ok(())
 }
 
 /// In seconds since 1970.
-pub(super) fn now() -> i64 {
+pub(super) fn unix_now() -> i64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH);
     since.map_or(0, |since| since.as_secs() as i64)
 }
@@ -71,26 +71,26 @@ pub(super) fn now() -> i64 {
 pub(in crate::commands) async fn members(client: &Client) -> Result<Vec<Member>, Failure> {
     // Not linearizable: a cluster without a leader is what this is for.
     let list = client.member_list(false).await.map_err(|error| {
-        let error = describe(&error);
+        let error = describe_error(&error);
         let hint = if error.ends_with("user name is empty") {
             " (authentication is enabled: pass --user root)"
         } else {
             ""
         };
-        let words = format!("cannot get the member list from any endpoint: {error}{hint}");
-        Failure::new(Exit::General, words)
+        let message = format!("cannot get the member list from any endpoint: {error}{hint}");
+        Failure::new(Exit::General, message)
     })?;
-    let named = client.endpoints().iter().map(async |endpoint| {
+    let configured = client.endpoints().iter().map(async |endpoint| {
         let client = client.with_endpoint(endpoint.clone()).ok()?;
         let status = client.status().await.ok()?;
         Some((status.header?.member_id, client))
     });
-    let mut named: Vec<_> = join_all(named).await.into_iter().flatten().collect();
+    let mut configured: Vec<_> = join_all(configured).await.into_iter().flatten().collect();
     let member = |member: pb::Member| {
-        let at = named.iter().position(|(id, _)| *id == member.id);
+        let at = configured.iter().position(|(id, _)| *id == member.id);
         let found = match at {
-            Some(at) => Ok(named.swap_remove(at).1),
-            None => client_of(client, &member),
+            Some(at) => Ok(configured.swap_remove(at).1),
+            None => client_for_member(client, &member),
         };
         Member {
             id: member.id,
@@ -99,11 +99,11 @@ pub(in crate::commands) async fn members(client: &Client) -> Result<Vec<Member>,
         }
     };
     let mut members: Vec<_> = list.members.into_iter().map(member).collect();
-    members.sort_by(|one, other| one.name.cmp(&other.name));
+    members.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(members)
 }
 
-fn client_of(client: &Client, member: &pb::Member) -> Result<Client, String> {
+fn client_for_member(client: &Client, member: &pb::Member) -> Result<Client, String> {
     let urls: Vec<_> = member
         .client_urls
         .iter()
@@ -113,36 +113,48 @@ fn client_of(client: &Client, member: &pb::Member) -> Result<Client, String> {
         return Err("the member has not started yet".to_owned());
     }
     let client = client.with_endpoints(urls);
-    client.map_err(|error| describe(&error))
+    client.map_err(|error| describe_error(&error))
 }
 
 /// What a member says of itself.
-pub(super) async fn ask(member: &Member) -> Result<Answers, String> {
+pub(super) async fn fetch_state(member: &Member) -> Result<MemberState, String> {
     let client = member.client.as_ref().map_err(Clone::clone)?;
     let (status, metrics) = tokio::join!(client.status(), client.metrics());
-    Ok(Answers {
-        status: status.map_err(|error| describe(&error))?,
+    Ok(MemberState {
+        status: status.map_err(|error| describe_error(&error))?,
         metrics: metrics.ok(),
     })
 }
 
-fn show(member: &Member, answers: &Result<Answers, String>, committed: u64, now: i64) -> Shown {
-    let (role, causes) = match answers {
-        Ok(answers) => {
-            let role = match &answers.status {
+fn diagnose(
+    member: &Member,
+    state: &Result<MemberState, String>,
+    committed: u64,
+    now: i64,
+) -> MemberHealth {
+    let (role, findings) = match state {
+        Ok(state) => {
+            let role = match &state.status {
                 status if status.leader == member.id => "leader",
                 status if status.is_learner => "learner",
                 _ => "follower",
             };
-            (role, causes::of_member(answers, committed, now))
+            (role, diagnosis::diagnose_member(state, committed, now))
         }
-        Err(error) => ("unknown", vec![causes::of_silence(error, member.id)]),
+        Err(error) => (
+            "unknown",
+            vec![diagnosis::diagnose_unreachable(error, member.id)],
+        ),
     };
-    let problem = |Cause { what, remedy, .. }| Problem {
-        cause: what,
+    let problem = |Finding {
+                       problem: description,
+                       remedy,
+                       ..
+                   }| Problem {
+        cause: description,
         remedy,
     };
-    Shown {
+    MemberHealth {
         id: format!("{:x}", member.id),
         name: member.name.clone(),
         endpoint: member
@@ -150,11 +162,11 @@ fn show(member: &Member, answers: &Result<Answers, String>, committed: u64, now:
             .as_ref()
             .map_or_else(|_| String::new(), endpoint::name),
         role,
-        problems: causes.into_iter().map(problem).collect(),
+        problems: findings.into_iter().map(problem).collect(),
     }
 }
 
-fn text(members: &[Shown]) -> String {
+fn format_report(members: &[MemberHealth]) -> String {
     let mut text = String::new();
     for member in members {
         let name = member.name.escape_debug();
@@ -163,7 +175,7 @@ fn text(members: &[Shown]) -> String {
         } else {
             "NOT HEALTHY"
         };
-        let Shown {
+        let MemberHealth {
             id, endpoint, role, ..
         } = member;
         text += &format!("{name} ({id}, {role}, {endpoint}): {verdict}\n");

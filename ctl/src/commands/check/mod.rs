@@ -6,12 +6,12 @@
 //!                                                     └─► figures ─► what passes and what fails
 //! ```
 
-mod causes;
 mod clients;
 mod datascale;
+mod diagnosis;
 mod health;
+mod metrics;
 mod migration;
-mod page;
 mod perf;
 mod progress;
 mod writers;
@@ -25,17 +25,17 @@ use quorate_etcd_cli::go::quote::quote;
 use quorate_net::client::ClientError;
 use quorate_proto::etcdserverpb as pb;
 
-pub(super) use self::clients::{Client, largest as largest_clients};
+pub(super) use self::clients::{ClientUsage, by_cpu_usage as largest_clients};
 pub(super) use self::health::members;
-pub(super) use self::page::Page;
+pub(super) use self::metrics::Metrics;
 use super::endpoint;
 use crate::cobra::NAME;
 use crate::failure::{Exit, Failure};
-use crate::globals::{Context, Patience, Session};
+use crate::globals::{CallTimeout, Context, Session};
 use crate::range::prefix_range;
 
 /// How long a call may take; longer than servers take to refuse it themselves.
-const CALL_MAX: Duration = Duration::from_secs(30);
+const RPC_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// `check`.
 #[derive(Debug, Args)]
@@ -109,11 +109,11 @@ impl Check {
             CheckCommand::Migration { .. } => migration::run(context).await,
             CheckCommand::Perf { flags, prefix } => {
                 let workload = Workload::named(&flags.load)?;
-                perf::run(&Trial::new(context, flags, prefix).await?, workload).await
+                perf::run(&LoadCheck::new(context, flags, prefix).await?, workload).await
             }
             CheckCommand::Datascale { flags, prefix } => {
                 let workload = Workload::named(&flags.load)?;
-                datascale::run(&Trial::new(context, flags, prefix).await?, workload).await
+                datascale::run(&LoadCheck::new(context, flags, prefix).await?, workload).await
             }
         }
     }
@@ -127,8 +127,8 @@ impl Workload {
             "l" | "large" => (500, 8_000, 1_000_000),
             "xl" | "xLarge" => (1_000, 15_000, 3_000_000),
             other => {
-                let words = format!("unknown load option {other}");
-                return Err(Failure::new(Exit::Feature, words));
+                let message = format!("unknown load option {other}");
+                return Err(Failure::new(Exit::Feature, message));
             }
         };
         Ok(Self {
@@ -140,19 +140,19 @@ impl Workload {
 }
 
 /// One check: its keys, and what becomes of them.
-struct Trial {
+struct LoadCheck {
     session: Session,
     prefix: Vec<u8>,
     flags: Flags,
 }
 
-impl Trial {
+impl LoadCheck {
     /// Refuses a prefix that has keys, since all of them would be deleted.
     async fn new(context: &Context, flags: Flags, prefix: OsString) -> Result<Self, Failure> {
-        let session = context.open(Patience::Within(CALL_MAX)).await?;
+        let session = context.open(CallTimeout::Fixed(RPC_TIMEOUT)).await?;
         // An unreachable member is named at once.
-        let reached = session.client.channel().await;
-        reached.map_err(|error| Failure::call(&error))?;
+        let connected = session.client.channel().await;
+        connected.map_err(|error| Failure::rpc(&error))?;
         let prefix = prefix.into_vec();
         let (key, range_end) = prefix_range(prefix.clone());
         let request = pb::RangeRequest {
@@ -161,15 +161,15 @@ impl Trial {
             limit: 1,
             ..pb::RangeRequest::default()
         };
-        let found = session.client.range(request).await;
-        let found = found.map_err(|error| Failure::call(&error))?;
-        if !found.kvs.is_empty() {
-            let words = format!(
+        let existing = session.client.range(request).await;
+        let existing = existing.map_err(|error| Failure::rpc(&error))?;
+        if !existing.kvs.is_empty() {
+            let message = format!(
                 "prefix {} has keys. Delete with '{NAME} del --prefix {}' first",
                 quote(&prefix),
                 String::from_utf8_lossy(&prefix)
             );
-            return Err(Failure::new(Exit::Input, words));
+            return Err(Failure::new(Exit::Input, message));
         }
         Ok(Self {
             session,
@@ -195,14 +195,14 @@ impl Trial {
         if !self.flags.auto_compact {
             return Ok(());
         }
-        say(&format!("Compacting with revision {revision}\n"))?;
+        print(&format!("Compacting with revision {revision}\n"))?;
         let request = pb::CompactionRequest {
             revision,
             physical: true,
         };
         let compacted = self.session.client.compact(request).await;
-        compacted.map_err(|error| Failure::call(&error))?;
-        say(&format!("Compacted with revision {revision}\n"))
+        compacted.map_err(|error| Failure::rpc(&error))?;
+        print(&format!("Compacted with revision {revision}\n"))
     }
 
     /// `--auto-defrag`.
@@ -212,20 +212,20 @@ impl Trial {
         }
         for client in endpoint::clients(&self.session, false).await? {
             let name = quote(endpoint::name(&client).as_bytes());
-            say(&format!("Defragmenting {name}\n"))?;
+            print(&format!("Defragmenting {name}\n"))?;
             let defragmented = client.defragment().await;
-            defragmented.map_err(|error| Failure::call(&error))?;
-            say(&format!("Defragmented {name}\n"))?;
+            defragmented.map_err(|error| Failure::rpc(&error))?;
+            print(&format!("Defragmented {name}\n"))?;
         }
         Ok(())
     }
 }
 
-fn say(words: &str) -> Result<(), Failure> {
-    crate::output::write(words.as_bytes())
+fn print(message: &str) -> Result<(), Failure> {
+    crate::output::write(message.as_bytes())
 }
 
 /// The end of a check whose reason has been told.
-fn failed() -> Failure {
-    Failure::said(Exit::General, String::new())
+fn silent_failure() -> Failure {
+    Failure::raw(Exit::General, String::new())
 }

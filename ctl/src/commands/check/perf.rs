@@ -3,10 +3,10 @@
 use std::time::{Duration, Instant};
 
 use super::progress::Progress;
-use super::writers::{Figures, Writers};
-use super::{Trial, Workload, failed, say};
-use crate::commands::tenure::{Ending, failure};
-use crate::failure::{Failure, describe};
+use super::writers::{PutStats, Writers};
+use super::{LoadCheck, Workload, print, silent_failure};
+use crate::commands::lease_session::{ShutdownSignal, general_failure};
+use crate::failure::{Failure, describe_error};
 
 const SECONDS: u64 = 60;
 const KEY_BYTES: usize = 256;
@@ -20,117 +20,121 @@ const SLOWEST_MAX: f64 = 0.5;
 const DEVIATION_MAX: f64 = 0.1;
 
 /// The first signal ends the load, the second one all of it.
-pub(super) async fn run(trial: &Trial, workload: Workload) -> Result<(), Failure> {
-    let mut writers = Writers::new(trial, workload.clients, KEY_BYTES, VALUE_BYTES).await?;
-    let mut ending = Ending::new()?;
+pub(super) async fn run(check: &LoadCheck, workload: Workload) -> Result<(), Failure> {
+    let mut writers = Writers::new(check, workload.clients, KEY_BYTES, VALUE_BYTES).await?;
+    let mut shutdown = ShutdownSignal::new()?;
     let start = Instant::now();
     let mut progress = Progress::new(SECONDS);
     tokio::select! {
         () = load(&mut writers, workload.puts_per_second, &mut progress) => {}
         () = tokio::time::sleep(Duration::from_secs(SECONDS)) => progress.show(SECONDS),
-        () = ending.asked() => {}
+        () = shutdown.recv() => {}
     }
     drop(progress);
     tokio::select! {
-        result = conclude(trial, workload, writers, start) => result,
-        () = ending.asked() => Err(failure("context canceled")),
+        result = clean_up_and_report(check, workload, writers, start) => result,
+        () = shutdown.recv() => Err(general_failure("context canceled")),
     }
 }
 
 /// Puts without end. What a busy machine could not send in time is made up for.
 async fn load(writers: &mut Writers, puts_per_second: u32, progress: &mut Progress) {
     let start = Instant::now();
-    let mut pace = tokio::time::interval(Duration::from_secs(1) / puts_per_second);
+    let mut ticker = tokio::time::interval(Duration::from_secs(1) / puts_per_second);
     loop {
-        pace.tick().await;
+        ticker.tick().await;
         writers.put().await;
         progress.show(start.elapsed().as_secs());
     }
 }
 
-async fn conclude(
-    trial: &Trial,
+async fn clean_up_and_report(
+    check: &LoadCheck,
     workload: Workload,
     writers: Writers,
     start: Instant,
 ) -> Result<(), Failure> {
-    let figures = writers.finish().await;
-    let per_second = figures.count as f64 / start.elapsed().as_secs_f64();
-    match trial.delete_keys().await {
-        Ok(revision) => trial.compact(revision).await?,
+    let stats = writers.finish().await;
+    let per_second = stats.count as f64 / start.elapsed().as_secs_f64();
+    match check.delete_keys().await {
+        Ok(revision) => check.compact(revision).await?,
         Err(error) => {
-            let error = describe(&error);
-            say(&format!(
+            let error = describe_error(&error);
+            print(&format!(
                 "FAIL: Cleanup failed during key deletion: ERROR({error})\n"
             ))?;
         }
     }
-    trial.defragment().await?;
-    let (words, is_good) = verdict(&figures, per_second, workload.puts_per_second);
-    say(&words)?;
-    if is_good { Ok(()) } else { Err(failed()) }
+    check.defragment().await?;
+    let (report, passed) = verdict(&stats, per_second, workload.puts_per_second);
+    print(&report)?;
+    if passed {
+        Ok(())
+    } else {
+        Err(silent_failure())
+    }
 }
 
 /// What passes and what fails, and whether all passes.
-fn verdict(figures: &Figures, per_second: f64, wanted_per_second: u32) -> (String, bool) {
-    let mut words = figures.complaints();
-    let mut is_good = words.is_empty();
-    let mut judge = |is_met: bool, pass: String, fail: String| {
-        is_good &= is_met;
-        words += if is_met { &pass } else { &fail };
+fn verdict(stats: &PutStats, per_second: f64, target_per_second: u32) -> (String, bool) {
+    let mut report = stats.error_report();
+    let mut passed = report.is_empty();
+    let mut record = |is_met: bool, pass: String, fail: String| {
+        passed &= is_met;
+        report += if is_met { &pass } else { &fail };
     };
-    let shown = per_second as u64 + 1;
-    judge(
-        per_second / f64::from(wanted_per_second) > THROUGHPUT_MIN,
-        format!("PASS: Throughput is {shown} writes/s\n"),
-        format!("FAIL: Throughput too low: {shown} writes/s\n"),
+    let throughput = per_second as u64 + 1;
+    record(
+        per_second / f64::from(target_per_second) > THROUGHPUT_MIN,
+        format!("PASS: Throughput is {throughput} writes/s\n"),
+        format!("FAIL: Throughput too low: {throughput} writes/s\n"),
     );
-    let slowest = figures.slowest;
-    judge(
+    let slowest = stats.slowest;
+    record(
         slowest <= SLOWEST_MAX,
         format!("PASS: Slowest request took {slowest:.6}s\n"),
         format!("Slowest request took too long: {slowest:.6}s\n"),
     );
-    let deviation = figures.standard_deviation();
-    judge(
+    let deviation = stats.standard_deviation();
+    record(
         deviation <= DEVIATION_MAX,
         format!("PASS: Stddev is {deviation:.6}s\n"),
         format!("Stddev too high: {deviation:.6}s\n"),
     );
-    words += if is_good { "PASS\n" } else { "FAIL\n" };
-    (words, is_good)
+    report += if passed { "PASS\n" } else { "FAIL\n" };
+    (report, passed)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn figures(milliseconds: &[u64]) -> Figures {
-        let mut figures = Figures::default();
+    fn stats_from(milliseconds: &[u64]) -> PutStats {
+        let mut stats = PutStats::default();
         for took in milliseconds {
-            figures.add(Duration::from_millis(*took));
+            stats.add(Duration::from_millis(*took));
         }
-        figures
+        stats
     }
 
     #[test]
-    fn what_keeps_up_passes() {
-        let (words, is_good) = verdict(&figures(&[10, 20, 30, 20]), 149.6, 150);
+    fn run_within_all_thresholds_passes() {
+        let (report, passed) = verdict(&stats_from(&[10, 20, 30, 20]), 149.6, 150);
         let expected = "PASS: Throughput is 150 writes/s\nPASS: Slowest request took 0.030000s\n\
                         PASS: Stddev is 0.007071s\nPASS\n";
-        assert_eq!((words.as_str(), is_good), (expected, true));
+        assert_eq!((report.as_str(), passed), (expected, true));
     }
 
     #[test]
-    fn each_bound_fails_by_itself() {
-        let (words, is_good) = verdict(&figures(&[500, 400]), 135.0, 150);
-        assert!(words.starts_with("FAIL: Throughput too low: 136 writes/s\nPASS: Slowest"));
-        assert!(words.ends_with("\nFAIL\n") && !is_good, "{words}");
-        let (words, is_good) = verdict(&figures(&[501, 400]), 136.0, 150);
-        assert!(words.contains("\nSlowest request took too long: 0.501000s\nPASS: Stddev"));
-        assert!(!is_good, "{words}");
-        let (words, is_good) = verdict(&figures(&[0, 202]), 136.0, 150);
-        assert!(words.contains("\nStddev too high: 0.101000s\nFAIL\n"));
-        assert!(!is_good, "{words}");
+    fn each_threshold_can_fail_the_check() {
+        let (report, passed) = verdict(&stats_from(&[500, 400]), 135.0, 150);
+        assert!(report.starts_with("FAIL: Throughput too low: 136 writes/s\nPASS: Slowest"));
+        assert!(report.ends_with("\nFAIL\n") && !passed, "{report}");
+        let (report, passed) = verdict(&stats_from(&[501, 400]), 136.0, 150);
+        assert!(report.contains("\nSlowest request took too long: 0.501000s\nPASS: Stddev"));
+        assert!(!passed, "{report}");
+        let (report, passed) = verdict(&stats_from(&[0, 202]), 136.0, 150);
+        assert!(report.contains("\nStddev too high: 0.101000s\nFAIL\n"));
+        assert!(!passed, "{report}");
     }
 }

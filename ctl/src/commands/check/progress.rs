@@ -2,7 +2,7 @@
 
 use std::io::{IsTerminal as _, Write as _};
 
-use crate::failure::complain;
+use crate::failure::print_stderr;
 
 /// Characters of the bar.
 const WIDTH: u64 = 40;
@@ -11,7 +11,7 @@ const WIDTH: u64 = 40;
 pub(super) struct Progress {
     total: u64,
     /// What stands there, in thousandths.
-    shown: Option<u64>,
+    drawn_thousandths: Option<u64>,
     is_terminal: bool,
 }
 
@@ -19,15 +19,15 @@ impl Progress {
     pub(super) fn new(total: u64) -> Self {
         Self {
             total,
-            shown: None,
+            drawn_thousandths: None,
             is_terminal: std::io::stderr().is_terminal(),
         }
     }
 
     pub(super) fn show(&mut self, done: u64) {
         let thousandths = done * 1000 / self.total;
-        if self.is_terminal && self.shown != Some(thousandths) {
-            self.shown = Some(thousandths);
+        if self.is_terminal && self.drawn_thousandths != Some(thousandths) {
+            self.drawn_thousandths = Some(thousandths);
             // A progress line that cannot be written is no loss.
             let _ = write!(std::io::stderr(), "\r{}", line(done, self.total));
         }
@@ -36,8 +36,8 @@ impl Progress {
 
 impl Drop for Progress {
     fn drop(&mut self) {
-        if self.shown.is_some() {
-            complain("");
+        if self.drawn_thousandths.is_some() {
+            print_stderr("");
         }
     }
 }
@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_bar_grows() {
+    fn bar_length_is_proportional_to_progress() {
         let rest = "-".repeat(30);
         assert_eq!(line(15, 60), format!("15 / 60 [=========={rest}] 25%"));
         assert_eq!(line(60, 60), format!("60 / 60 [{}] 100%", "=".repeat(40)));

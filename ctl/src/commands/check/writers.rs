@@ -8,29 +8,29 @@ use quorate_net::client::{Client, ClientError};
 use quorate_proto::etcdserverpb as pb;
 use tokio::task::JoinSet;
 
-use super::Trial;
-use crate::failure::{Failure, describe};
+use super::LoadCheck;
+use crate::failure::{Failure, describe_error};
 
 /// Spreads numbers that follow each other over all keys, and never gives one twice: it is odd.
-const SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;
+const KEY_MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// Clients with a connection each, which put one key at a time.
 pub(super) struct Writers {
     /// The one that has waited longest is first.
     idle: VecDeque<Client>,
-    busy: JoinSet<(Client, Duration, Result<(), ClientError>)>,
+    in_flight: JoinSet<(Client, Duration, Result<(), ClientError>)>,
     prefix: Vec<u8>,
     /// Of a key, without the prefix.
     key_bytes: usize,
     value: Bytes,
     /// Puts so far.
-    number: u64,
-    figures: Figures,
+    puts_started: u64,
+    stats: PutStats,
 }
 
 /// What the puts came to.
 #[derive(Debug, Default)]
-pub(super) struct Figures {
+pub(super) struct PutStats {
     /// Puts that succeeded.
     pub(super) count: u64,
     /// The longest of them, in seconds.
@@ -46,16 +46,16 @@ pub(super) struct Figures {
 impl Writers {
     /// Connects all clients, so that no put waits for that; they begin at different endpoints.
     pub(super) async fn new(
-        trial: &Trial,
+        check: &LoadCheck,
         clients: usize,
         key_bytes: usize,
         value_bytes: usize,
     ) -> Result<Self, Failure> {
-        let mut endpoints = trial.session.client.endpoints().to_vec();
+        let mut endpoints = check.session.client.endpoints().to_vec();
         let mut connecting = JoinSet::new();
         for _ in 0..clients {
-            let client = trial.session.client.with_endpoints(endpoints.clone());
-            let client = client.map_err(|error| Failure::call(&error))?;
+            let client = check.session.client.with_endpoints(endpoints.clone());
+            let client = client.map_err(|error| Failure::rpc(&error))?;
             // All at once: an endpoint that says nothing costs some seconds each time.
             connecting.spawn(async move { client.channel().await.map(|_| client) });
             endpoints.rotate_left(1);
@@ -63,68 +63,68 @@ impl Writers {
         let mut idle = VecDeque::new();
         while let Some(connected) = connecting.join_next().await {
             let client = connected.expect("connecting does not panic");
-            idle.push_back(client.map_err(|error| Failure::call(&error))?);
+            idle.push_back(client.map_err(|error| Failure::rpc(&error))?);
         }
         Ok(Self {
             idle,
-            busy: JoinSet::new(),
-            prefix: trial.prefix.clone(),
+            in_flight: JoinSet::new(),
+            prefix: check.prefix.clone(),
             key_bytes,
             value: vec![0; value_bytes].into(),
-            number: 0,
-            figures: Figures::default(),
+            puts_started: 0,
+            stats: PutStats::default(),
         })
     }
 
     /// Has a client put the next key; waits for one that is free.
     pub(super) async fn put(&mut self) {
-        while let Some(done) = self.busy.try_join_next() {
-            self.note(done.expect("a put does not panic"));
+        while let Some(done) = self.in_flight.try_join_next() {
+            self.record(done.expect("a put does not panic"));
         }
         let client = loop {
             if let Some(client) = self.idle.pop_front() {
                 break client;
             }
-            let done = self.busy.join_next().await;
+            let done = self.in_flight.join_next().await;
             let done = done.expect("who is not idle is busy");
-            self.note(done.expect("a put does not panic"));
+            self.record(done.expect("a put does not panic"));
         };
         let mut key = self.prefix.clone();
-        key.extend(self.number.wrapping_mul(SPREAD).to_be_bytes());
+        key.extend(self.puts_started.wrapping_mul(KEY_MULTIPLIER).to_be_bytes());
         key.resize(self.prefix.len() + self.key_bytes, 0);
-        self.number += 1;
+        self.puts_started += 1;
         let request = pb::PutRequest {
             key: key.into(),
             value: self.value.clone(),
             ..pb::PutRequest::default()
         };
-        self.busy.spawn(async move {
+        self.in_flight.spawn(async move {
             let start = Instant::now();
-            let answer = client.put(request).await;
-            (client, start.elapsed(), answer.map(drop))
+            let result = client.put(request).await;
+            (client, start.elapsed(), result.map(drop))
         });
     }
 
     /// Waits for the puts that are under way.
-    pub(super) async fn finish(mut self) -> Figures {
-        while let Some(done) = self.busy.join_next().await {
-            self.note(done.expect("a put does not panic"));
+    pub(super) async fn finish(mut self) -> PutStats {
+        while let Some(done) = self.in_flight.join_next().await {
+            self.record(done.expect("a put does not panic"));
         }
-        self.figures
+        self.stats
     }
 
-    fn note(&mut self, (client, took, answer): (Client, Duration, Result<(), ClientError>)) {
+    fn record(&mut self, (client, latency, result): (Client, Duration, Result<(), ClientError>)) {
         self.idle.push_back(client);
-        match answer {
-            Ok(()) => self.figures.add(took),
-            Err(error) => self.figures.add_error(error),
+        match result {
+            Ok(()) => self.stats.add(latency),
+            Err(error) => self.stats.add_error(error),
         }
     }
 }
 
-impl Figures {
-    pub(super) fn add(&mut self, took: Duration) {
-        let seconds = took.as_secs_f64();
+impl PutStats {
+    pub(super) fn add(&mut self, latency: Duration) {
+        let seconds = latency.as_secs_f64();
         self.count += 1;
         self.slowest = self.slowest.max(seconds);
         self.sum += seconds;
@@ -145,13 +145,13 @@ impl Figures {
     }
 
     /// Lines about errors; none when there was none.
-    pub(super) fn complaints(&self) -> String {
+    pub(super) fn error_report(&self) -> String {
         if self.errors.is_empty() {
             return String::new();
         }
         let lines = self.errors.values();
-        let lines =
-            lines.map(|(error, count)| format!("FAIL: ERROR({}) -> {count}\n", describe(error)));
+        let lines = lines
+            .map(|(error, count)| format!("FAIL: ERROR({}) -> {count}\n", describe_error(error)));
         "FAIL: too many errors\n".to_owned() + &lines.collect::<String>()
     }
 }
@@ -161,15 +161,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn errors_are_counted_by_their_words() {
-        let mut figures = Figures::default();
-        assert_eq!(figures.complaints(), "");
-        for words in ["etcdserver: no leader", "etcdserver: too many requests"] {
-            figures.add_error(tonic::Status::unavailable(words).into());
+    fn errors_are_counted_by_message() {
+        let mut stats = PutStats::default();
+        assert_eq!(stats.error_report(), "");
+        for message in ["etcdserver: no leader", "etcdserver: too many requests"] {
+            stats.add_error(tonic::Status::unavailable(message).into());
         }
-        figures.add_error(tonic::Status::unavailable("etcdserver: no leader").into());
+        stats.add_error(tonic::Status::unavailable("etcdserver: no leader").into());
         assert_eq!(
-            figures.complaints(),
+            stats.error_report(),
             "FAIL: too many errors\nFAIL: ERROR(etcdserver: no leader) -> 2\n\
              FAIL: ERROR(etcdserver: too many requests) -> 1\n"
         );

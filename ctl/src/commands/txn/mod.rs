@@ -20,11 +20,11 @@ use quorate_proto::etcdserverpb as pb;
 
 use self::operation::{parse_compare, parse_condition, parse_operation};
 use crate::failure::{Exit, Failure};
-use crate::globals::{Context, Patience};
-use crate::output::Answer;
+use crate::globals::{CallTimeout, Context};
+use crate::output::Output;
 
 /// What stands below the flags in the help.
-const FORMS: &str = "\
+const SYNTAX_HELP: &str = "\
 The transaction is read from stdin as three blocks, each followed by an empty line: the comparisons,
 the requests to run if all comparisons succeed, and the requests to run otherwise.
 Alternatively, mark the blocks with keywords; empty lines are then ignored:
@@ -39,7 +39,7 @@ Alternatively, mark the blocks with keywords; empty lines are then ignored:
 
 /// Flags of `txn`.
 #[derive(Debug, Args)]
-#[command(after_help = FORMS)]
+#[command(after_help = SYNTAX_HELP)]
 pub(crate) struct Txn {
     #[arg(hide = true)]
     args: Vec<OsString>,
@@ -54,16 +54,16 @@ impl Txn {
         if !self.args.is_empty() {
             return Err(Failure::arguments("txn command does not accept argument"));
         }
-        let session = context.open(Patience::Endless).await?;
-        let request = read(&mut std::io::stdin().lock(), self.interactive)?;
-        let answer = session.client.txn(request).await;
-        let response = answer.map_err(|error| Failure::call(&error))?;
-        session.printer.print(Answer::Txn(&response))
+        let session = context.open(CallTimeout::Unlimited).await?;
+        let request = read_txn(&mut std::io::stdin().lock(), self.interactive)?;
+        let result = session.client.txn(request).await;
+        let response = result.map_err(|error| Failure::rpc(&error))?;
+        session.printer.print(Output::Txn(&response))
     }
 }
 
 /// Reads a transaction; the first line says in which form it is.
-fn read(input: &mut impl BufRead, is_interactive: bool) -> Result<pb::TxnRequest, Failure> {
+fn read_txn(input: &mut impl BufRead, is_interactive: bool) -> Result<pb::TxnRequest, Failure> {
     let prompt = |text: &str| {
         if is_interactive {
             crate::output::write(text.as_bytes())?;
@@ -73,7 +73,7 @@ fn read(input: &mut impl BufRead, is_interactive: bool) -> Result<pb::TxnRequest
     prompt("compares:\n")?;
     let first = read_line(input)?;
     if first == b"if" {
-        return read_words(input);
+        return read_keyword_form(input);
     }
     let compare = read_block(input, Some(first), parse_compare)?;
     prompt("success requests (get, put, del):\n")?;
@@ -107,10 +107,10 @@ fn read_block<T>(
 }
 
 /// What follows `if`.
-fn read_words(input: &mut impl BufRead) -> Result<pb::TxnRequest, Failure> {
+fn read_keyword_form(input: &mut impl BufRead) -> Result<pb::TxnRequest, Failure> {
     let (compare, _) = read_until(input, &["then"], parse_condition)?;
-    let (success, word) = read_until(input, &["else", "end"], parse_operation)?;
-    let failure = if word == "else" {
+    let (success, keyword) = read_until(input, &["else", "end"], parse_operation)?;
+    let failure = if keyword == "else" {
         read_until(input, &["end"], parse_operation)?.0
     } else {
         Vec::new()
@@ -125,14 +125,14 @@ fn read_words(input: &mut impl BufRead) -> Result<pb::TxnRequest, Failure> {
 /// Lines up to one of the words, and which one it is.
 fn read_until<T>(
     input: &mut impl BufRead,
-    words: &[&'static str],
+    keywords: &[&'static str],
     parse: impl Fn(&[u8]) -> Result<T, Failure>,
 ) -> Result<(Vec<T>, &'static str), Failure> {
     let mut items = Vec::new();
     loop {
         let line = read_line(input)?;
-        if let Some(word) = words.iter().find(|word| word.as_bytes() == line) {
-            return Ok((items, word));
+        if let Some(keyword) = keywords.iter().find(|keyword| keyword.as_bytes() == line) {
+            return Ok((items, keyword));
         }
         if !line.is_empty() {
             items.push(parse(&line)?);

@@ -41,10 +41,10 @@ enum Operation {
 
 /// Reads `put ...`, `get ...` or `del ...`.
 pub(super) fn parse_operation(line: &[u8]) -> Result<pb::RequestOp, Failure> {
-    let shown = String::from_utf8_lossy(line);
+    let line_text = String::from_utf8_lossy(line);
     let words = split_words(line)?;
     if words.len() < 2 {
-        let message = format!("invalid txn compare request: {shown}");
+        let message = format!("invalid txn compare request: {line_text}");
         return Err(Failure::new(Exit::Input, message));
     }
     let words = words.into_iter().map(OsString::from_vec);
@@ -52,11 +52,11 @@ pub(super) fn parse_operation(line: &[u8]) -> Result<pb::RequestOp, Failure> {
     let parsed = command
         .try_get_matches_from(words)
         .and_then(|matches| <Line as clap::FromArgMatches>::from_arg_matches(&matches));
-    let line =
-        parsed.map_err(|_| Failure::new(Exit::Input, format!("invalid txn request: {shown}")))?;
+    let line = parsed
+        .map_err(|_| Failure::new(Exit::Input, format!("invalid txn request: {line_text}")))?;
     let request = match line.operation {
         Operation::Get(get) => Request::RequestRange(get.request()?),
-        Operation::Put(put) => Request::RequestPut(put.request(put::Stdin::Taken)?),
+        Operation::Put(put) => Request::RequestPut(put.request(put::Stdin::Unavailable)?),
         Operation::Del(del) => Request::RequestDeleteRange(del.request()?),
     };
     Ok(pb::RequestOp {
@@ -66,39 +66,40 @@ pub(super) fn parse_operation(line: &[u8]) -> Result<pb::RequestOp, Failure> {
 
 /// Reads `key "key" operator "value"`, which speaks of the key's value, or what [`parse_compare`] does.
 pub(super) fn parse_condition(line: &[u8]) -> Result<pb::Compare, Failure> {
-    let written = line.strip_prefix(b"key").and_then(blanks);
+    let written = line.strip_prefix(b"key").and_then(skip_required_whitespace);
     let Some((key, after)) = written.and_then(|rest| Some((rest, unquote_prefix(rest)?.1))) else {
         return parse_compare(line);
     };
     let key = &key[..key.len() - after.len()];
-    compare(line, "value", &[key, b")", after].concat())
+    build_compare(line, "value", &[key, b")", after].concat())
 }
 
 /// Reads `target("key") operator "value"`.
 pub(super) fn parse_compare(line: &[u8]) -> Result<pb::Compare, Failure> {
     let Some(open) = line.iter().position(|&byte| byte == b'(') else {
-        let shown = String::from_utf8_lossy(line);
-        let message = format!("malformed comparison: {shown}");
+        let line_text = String::from_utf8_lossy(line);
+        let message = format!("malformed comparison: {line_text}");
         return Err(Failure::new(Exit::Input, message));
     };
     let target = String::from_utf8_lossy(&line[..open]);
-    compare(line, &target, &line[open + 1..])
+    build_compare(line, &target, &line[open + 1..])
 }
 
 /// What a line compares: the target, and what follows the opening parenthesis.
-fn compare(line: &[u8], target: &str, rest: &[u8]) -> Result<pb::Compare, Failure> {
-    let shown = String::from_utf8_lossy(line);
-    let refuse = |message: String| Failure::new(Exit::Input, message);
-    let parts = Parts::scan(rest);
+fn build_compare(line: &[u8], target: &str, rest: &[u8]) -> Result<pb::Compare, Failure> {
+    let line_text = String::from_utf8_lossy(line);
+    let invalid = |message: String| Failure::new(Exit::Input, message);
+    let parts = CompareParts::scan(rest);
     let Some(value) = &parts.value else {
-        return Err(refuse(format!(
-            "malformed comparison: {shown}; got {target}({}) {} \"\"",
+        return Err(invalid(format!(
+            "malformed comparison: {line_text}; got {target}({}) {} \"\"",
             quote(&parts.key),
             parts.operator
         )));
     };
     let number = |base| {
-        parse_int(value, base).map_err(|_| refuse(format!("invalid txn compare request: {shown}")))
+        parse_int(value, base)
+            .map_err(|_| invalid(format!("invalid txn compare request: {line_text}")))
     };
     let (target, union) = match target {
         "ver" | "version" => (CompareTarget::Version, TargetUnion::Version(number(10)?)),
@@ -114,8 +115,8 @@ fn compare(line: &[u8], target: &str, rest: &[u8]) -> Result<pb::Compare, Failur
         // Here etcdctl panics.
         "lease" => (CompareTarget::Lease, TargetUnion::Lease(number(16)?)),
         other => {
-            return Err(refuse(format!(
-                "malformed comparison: {shown} (unknown target {other})"
+            return Err(invalid(format!(
+                "malformed comparison: {line_text} (unknown target {other})"
             )));
         }
     };
@@ -126,8 +127,8 @@ fn compare(line: &[u8], target: &str, rest: &[u8]) -> Result<pb::Compare, Failur
         "<" => CompareResult::Less,
         // Here, too.
         other => {
-            return Err(refuse(format!(
-                "malformed comparison: {shown} (unknown operator {other})"
+            return Err(invalid(format!(
+                "malformed comparison: {line_text} (unknown operator {other})"
             )));
         }
     };
@@ -142,13 +143,13 @@ fn compare(line: &[u8], target: &str, rest: &[u8]) -> Result<pb::Compare, Failur
 
 /// What follows the opening parenthesis, as far as it could be read.
 #[derive(Default)]
-struct Parts {
+struct CompareParts {
     key: Vec<u8>,
     operator: String,
     value: Option<Vec<u8>>,
 }
 
-impl Parts {
+impl CompareParts {
     /// Go's `Sscanf` of `%q) %s %q`: blanks where the format has them, the parenthesis right after the key.
     fn scan(text: &[u8]) -> Self {
         let mut parts = Self::default();
@@ -156,13 +157,13 @@ impl Parts {
             return parts;
         };
         parts.key = key;
-        let Some(rest) = rest.strip_prefix(b")").and_then(blanks) else {
+        let Some(rest) = rest.strip_prefix(b")").and_then(skip_required_whitespace) else {
             return parts;
         };
         let end = rest.iter().position(u8::is_ascii_whitespace);
         let (operator, rest) = rest.split_at(end.unwrap_or(rest.len()));
         parts.operator = String::from_utf8_lossy(operator).into_owned();
-        parts.value = blanks(rest)
+        parts.value = skip_required_whitespace(rest)
             .and_then(unquote_prefix)
             .map(|(value, _)| value);
         parts
@@ -170,7 +171,7 @@ impl Parts {
 }
 
 /// What follows one or more blanks.
-fn blanks(text: &[u8]) -> Option<&[u8]> {
+fn skip_required_whitespace(text: &[u8]) -> Option<&[u8]> {
     let rest = text.trim_ascii_start();
     (rest.len() < text.len()).then_some(rest)
 }
@@ -187,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn compares_are_read() {
+    fn compares_are_parsed() {
         let compare = parse_compare(br#"mod("a\x41") > "12" and so on"#).expect("legal");
         assert_eq!(&compare.key[..], b"aA");
         assert_eq!(compare.result(), CompareResult::Greater);
@@ -200,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_compares_are_refused_with_what_was_read() {
+    fn malformed_compare_errors_show_the_parsed_parts() {
         for (line, expected) in [
             ("foo", "malformed comparison: foo\\n"),
             (r#"mod("a") > 0"#, r#"got mod(\"a\") > \"\""#),
@@ -220,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn operations_take_the_commands_flags() {
+    fn operations_accept_command_flags() {
         let operation = parse_operation(b"ge --limit=1 --prefix a").expect("legal");
         let Some(Request::RequestRange(range)) = operation.request else {
             panic!("not a range");
@@ -237,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn operations_that_are_none_are_refused() {
+    fn invalid_operations_are_rejected() {
         for (line, expected) in [
             ("get", "invalid txn compare request: get"),
             ("foo a", "invalid txn request: foo a"),

@@ -6,19 +6,19 @@ use quorate_proto::authpb::{Permission, permission::Type};
 use quorate_proto::etcdserverpb as pb;
 use tonic::{Request, Response, Status};
 
-use super::{Canned, header};
+use super::{MockServer, header};
 
 /// The service: calls that answer with a header and nothing else, then the others.
 macro_rules! service {
     ({ $($name:ident($request:ident) -> $response:ident;)* } $($others:tt)*) => {
         #[tonic::async_trait]
-        impl Auth for Canned {
+        impl Auth for MockServer {
         $(
             async fn $name(
                 &self,
                 request: Request<pb::$request>,
             ) -> Result<Response<pb::$response>, Status> {
-                self.note(&request);
+                self.record(&request);
                 Ok(Response::new(pb::$response { header: header(1) }))
             }
         )*
@@ -53,11 +53,11 @@ service! {
         &self,
         request: Request<pb::AuthEnableRequest>,
     ) -> Result<Response<pb::AuthEnableResponse>, Status> {
-        let is_granted = self.has_seen("AuthUserGrantRoleRequest");
-        self.note(&request);
+        let is_granted = self.has_received("AuthUserGrantRoleRequest");
+        self.record(&request);
         if !is_granted {
-            let words = "etcdserver: root user does not have root role";
-            return Err(Status::failed_precondition(words));
+            let message = "etcdserver: root user does not have root role";
+            return Err(Status::failed_precondition(message));
         }
         Ok(Response::new(pb::AuthEnableResponse { header: header(1) }))
     }
@@ -77,7 +77,7 @@ service! {
         &self,
         request: Request<pb::AuthenticateRequest>,
     ) -> Result<Response<pb::AuthenticateResponse>, Status> {
-        self.note(&request);
+        self.record(&request);
         Ok(Response::new(pb::AuthenticateResponse {
             header: header(1),
             token: "token".to_string(),

@@ -4,9 +4,9 @@ use quorate_net::grpc::etcdserverpb::cluster_server::Cluster;
 use quorate_proto::etcdserverpb as pb;
 use tonic::{Request, Response, Status};
 
-use super::{Canned, header};
+use super::{MockServer, header};
 
-fn founder() -> pb::Member {
+fn initial_member() -> pb::Member {
     pb::Member {
         id: 12428976124636271536,
         name: "m1".to_string(),
@@ -17,14 +17,14 @@ fn founder() -> pb::Member {
 }
 
 #[tonic::async_trait]
-impl Cluster for Canned {
+impl Cluster for MockServer {
     async fn member_list(
         &self,
         _: Request<pb::MemberListRequest>,
     ) -> Result<Response<pb::MemberListResponse>, Status> {
         Ok(Response::new(pb::MemberListResponse {
             header: header(0),
-            members: vec![founder()],
+            members: vec![initial_member()],
         }))
     }
 
@@ -42,7 +42,7 @@ impl Cluster for Canned {
         Ok(Response::new(pb::MemberAddResponse {
             header: header(0),
             member: Some(learner.clone()),
-            members: vec![learner, founder()],
+            members: vec![learner, initial_member()],
         }))
     }
 
@@ -52,7 +52,7 @@ impl Cluster for Canned {
     ) -> Result<Response<pb::MemberRemoveResponse>, Status> {
         Ok(Response::new(pb::MemberRemoveResponse {
             header: header(0),
-            members: vec![founder()],
+            members: vec![initial_member()],
         }))
     }
 
@@ -62,7 +62,7 @@ impl Cluster for Canned {
     ) -> Result<Response<pb::MemberUpdateResponse>, Status> {
         Ok(Response::new(pb::MemberUpdateResponse {
             header: header(0),
-            members: vec![founder()],
+            members: vec![initial_member()],
         }))
     }
 
@@ -72,7 +72,7 @@ impl Cluster for Canned {
     ) -> Result<Response<pb::MemberPromoteResponse>, Status> {
         Ok(Response::new(pb::MemberPromoteResponse {
             header: header(0),
-            members: vec![founder()],
+            members: vec![initial_member()],
         }))
     }
 }

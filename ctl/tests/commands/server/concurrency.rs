@@ -7,23 +7,23 @@ use quorate_proto::v3lockpb as lpb;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use super::{Canned, header, key_value};
+use super::{MockServer, header, key_value};
 
-fn own_key(name: &[u8], lease: i64) -> Vec<u8> {
+fn lock_key(name: &[u8], lease: i64) -> Vec<u8> {
     [name, format!("/{lease:x}").as_bytes()].concat()
 }
 
 #[tonic::async_trait]
-impl Lock for Canned {
+impl Lock for MockServer {
     async fn lock(
         &self,
         request: Request<lpb::LockRequest>,
     ) -> Result<Response<lpb::LockResponse>, Status> {
-        self.note(&request);
+        self.record(&request);
         let request = request.into_inner();
         Ok(Response::new(lpb::LockResponse {
             header: header(12),
-            key: own_key(&request.name, request.lease).into(),
+            key: lock_key(&request.name, request.lease).into(),
         }))
     }
 
@@ -31,14 +31,14 @@ impl Lock for Canned {
         &self,
         request: Request<lpb::UnlockRequest>,
     ) -> Result<Response<lpb::UnlockResponse>, Status> {
-        self.note(&request);
+        self.record(&request);
         let header = header(13);
         Ok(Response::new(lpb::UnlockResponse { header }))
     }
 }
 
 #[tonic::async_trait]
-impl Election for Canned {
+impl Election for MockServer {
     type ObserveStream = ReceiverStream<Result<epb::LeaderResponse, Status>>;
 
     async fn campaign(

@@ -9,10 +9,10 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use super::{Canned, header};
+use super::{MockServer, header};
 
 /// Two clients, one of which calls itself something that would clear a terminal.
-const CLIENTS: &str = "\
+const CLIENT_METRICS: &str = "\
 quorate_client_processor_ratio{address=\"\",agent=\"\",user=\"root\"} 0.01
 quorate_client_processor_ratio{address=\"10.0.0.7\",agent=\"\u{1b}[2J\\\"\",user=\"\"} 0.25
 quorate_client_requests_per_second{address=\"10.0.0.7\",agent=\"\u{1b}[2J\\\"\",user=\"\"} 5000.04
@@ -20,19 +20,19 @@ quorate_client_sent_bytes_per_second{address=\"\",agent=\"\",user=\"root\"} 1.5e
 ";
 
 /// Connections that want calls. Who wants a page, whatever its name, gets the metrics.
-pub(super) fn callers(
+pub(super) fn grpc_connections(
     listener: TcpListener,
-    canned: Canned,
+    mock: MockServer,
 ) -> ReceiverStream<io::Result<TcpStream>> {
     let (sender, receiver) = tokio::sync::mpsc::channel(1);
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            let (sender, canned) = (sender.clone(), canned.clone());
+            let (sender, mock) = (sender.clone(), mock.clone());
             tokio::spawn(async move {
                 let mut first = [0];
                 // HTTP/2 begins with `PRI`.
                 match stream.peek(&mut first).await {
-                    Ok(_) if first == *b"G" => show_metrics(stream, &canned).await,
+                    Ok(_) if first == *b"G" => serve_metrics(stream, &mock).await,
                     _ => sender.send(Ok(stream)).await.map_err(io::Error::other),
                 }
             });
@@ -41,29 +41,29 @@ pub(super) fn callers(
     ReceiverStream::new(receiver)
 }
 
-async fn show_metrics(stream: TcpStream, canned: &Canned) -> io::Result<()> {
+async fn serve_metrics(stream: TcpStream, mock: &MockServer) -> io::Result<()> {
     let mut stream = BufReader::new(stream);
     let mut line = String::new();
     while stream.read_line(&mut line).await? > 2 {
         line.clear();
     }
-    let resident = if canned.has_seen("PutRequest") {
+    let resident = if mock.has_received("PutRequest") {
         "1.4155776e+07"
     } else {
         "1.048576e+07"
     };
-    let page = format!(
-        "# TYPE process_resident_memory_bytes gauge\nprocess_resident_memory_bytes {resident}\n{CLIENTS}"
+    let body = format!(
+        "# TYPE process_resident_memory_bytes gauge\nprocess_resident_memory_bytes {resident}\n{CLIENT_METRICS}"
     );
-    let head = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n", page.len());
-    stream.write_all((head + &page).as_bytes()).await
+    let head = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n", body.len());
+    stream.write_all((head + &body).as_bytes()).await
 }
 
 /// The calls that no test needs.
 macro_rules! service {
     ({ $($name:ident($request:ident) -> $response:ident;)* } $($others:tt)*) => {
         #[tonic::async_trait]
-        impl Maintenance for Canned {
+        impl Maintenance for MockServer {
         $(
             async fn $name(
                 &self,
@@ -119,7 +119,7 @@ service! {
         &self,
         request: Request<pb::DefragmentRequest>,
     ) -> Result<Response<pb::DefragmentResponse>, Status> {
-        self.note(&request);
+        self.record(&request);
         Ok(Response::new(pb::DefragmentResponse { header: header(0) }))
     }
 }

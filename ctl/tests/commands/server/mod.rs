@@ -25,13 +25,13 @@ use tonic::transport::Server;
 use tonic::{Request, Response, Status, Streaming};
 
 /// How long a request may take to come.
-const PATIENCE: Duration = Duration::from_secs(60);
+const REQUEST_WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What was asked, as text.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Asked(Arc<(Mutex<Vec<String>>, Condvar)>);
+pub(crate) struct RequestLog(Arc<(Mutex<Vec<String>>, Condvar)>);
 
-impl Asked {
+impl RequestLog {
     /// All of it so far.
     pub(crate) fn all(&self) -> Vec<String> {
         self.0.0.lock().expect("no panic").clone()
@@ -39,29 +39,29 @@ impl Asked {
 
     /// Waits for a request whose text begins so.
     pub(crate) fn wait_for(&self, request: &str) {
-        let (asked, news) = &*self.0;
-        let asked = asked.lock().expect("no panic");
-        let is_missing = |asked: &mut Vec<String>| !has(asked, request);
-        let waited = news.wait_timeout_while(asked, PATIENCE, is_missing);
-        let is_late = waited.expect("no panic").1.timed_out();
-        assert!(!is_late, "no {request} within {PATIENCE:?}");
+        let (requests, condvar) = &*self.0;
+        let requests = requests.lock().expect("no panic");
+        let is_missing = |requests: &mut Vec<String>| !contains_prefix(requests, request);
+        let waited = condvar.wait_timeout_while(requests, REQUEST_WAIT_TIMEOUT, is_missing);
+        let timed_out = waited.expect("no panic").1.timed_out();
+        assert!(!timed_out, "no {request} within {REQUEST_WAIT_TIMEOUT:?}");
     }
 
     fn add(&self, request: String) {
-        let (asked, news) = &*self.0;
-        asked.lock().expect("no panic").push(request);
-        news.notify_all();
+        let (requests, condvar) = &*self.0;
+        requests.lock().expect("no panic").push(request);
+        condvar.notify_all();
     }
 }
 
-fn has(asked: &[String], request: &str) -> bool {
-    asked.iter().any(|text| text.starts_with(request))
+fn contains_prefix(requests: &[String], request: &str) -> bool {
+    requests.iter().any(|text| text.starts_with(request))
 }
 
 /// Serves until the process ends; gives the address and what will be asked.
-pub(crate) fn start() -> (SocketAddr, Asked) {
-    let canned = Canned::default();
-    let asked = canned.asked.clone();
+pub(crate) fn start() -> (SocketAddr, RequestLog) {
+    let mock = MockServer::default();
+    let requests = mock.requests.clone();
     let (sender, receiver) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread()
@@ -75,37 +75,37 @@ pub(crate) fn start() -> (SocketAddr, Asked) {
                 .send(listener.local_addr().expect("bound"))
                 .expect("the test waits");
             Server::builder()
-                .add_service(AuthServer::new(canned.clone()))
-                .add_service(KvServer::new(canned.clone()))
-                .add_service(LeaseServer::new(canned.clone()))
-                .add_service(ClusterServer::new(canned.clone()))
-                .add_service(ElectionServer::new(canned.clone()))
-                .add_service(LockServer::new(canned.clone()))
-                .add_service(MaintenanceServer::new(canned.clone()))
-                .add_service(WatchServer::new(canned.clone()))
-                .serve_with_incoming(maintenance::callers(listener, canned))
+                .add_service(AuthServer::new(mock.clone()))
+                .add_service(KvServer::new(mock.clone()))
+                .add_service(LeaseServer::new(mock.clone()))
+                .add_service(ClusterServer::new(mock.clone()))
+                .add_service(ElectionServer::new(mock.clone()))
+                .add_service(LockServer::new(mock.clone()))
+                .add_service(MaintenanceServer::new(mock.clone()))
+                .add_service(WatchServer::new(mock.clone()))
+                .serve_with_incoming(maintenance::grpc_connections(listener, mock))
                 .await
                 .expect("serves");
         });
     });
-    (receiver.recv().expect("the server starts"), asked)
+    (receiver.recv().expect("the server starts"), requests)
 }
 
 /// The lease that everybody gets.
-const GRANTED: i64 = 1418812034775757623;
+const GRANTED_LEASE_ID: i64 = 1418812034775757623;
 
 #[derive(Clone, Debug, Default)]
-struct Canned {
-    asked: Asked,
+struct MockServer {
+    requests: RequestLog,
 }
 
-impl Canned {
-    fn note<T: std::fmt::Debug>(&self, request: &Request<T>) {
-        self.asked.add(format!("{:?}", request.get_ref()));
+impl MockServer {
+    fn record<T: std::fmt::Debug>(&self, request: &Request<T>) {
+        self.requests.add(format!("{:?}", request.get_ref()));
     }
 
-    fn has_seen(&self, request: &str) -> bool {
-        has(&self.asked.all(), request)
+    fn has_received(&self, request: &str) -> bool {
+        contains_prefix(&self.requests.all(), request)
     }
 }
 
@@ -135,17 +135,17 @@ fn lease_not_found() -> Status {
 }
 
 #[tonic::async_trait]
-impl Kv for Canned {
+impl Kv for MockServer {
     type RangeStreamStream = ReceiverStream<Result<pb::RangeStreamResponse, Status>>;
 
     async fn range(
         &self,
         request: Request<pb::RangeRequest>,
     ) -> Result<Response<pb::RangeResponse>, Status> {
-        self.note(&request);
+        self.record(&request);
         if request.get_ref().revision > 6 {
-            let words = "etcdserver: mvcc: required revision is a future revision";
-            return Err(Status::out_of_range(words));
+            let message = "etcdserver: mvcc: required revision is a future revision";
+            return Err(Status::out_of_range(message));
         }
         let is_known = request.get_ref().key == "a";
         Ok(Response::new(pb::RangeResponse {
@@ -167,7 +167,7 @@ impl Kv for Canned {
         &self,
         request: Request<pb::PutRequest>,
     ) -> Result<Response<pb::PutResponse>, Status> {
-        self.note(&request);
+        self.record(&request);
         Ok(Response::new(pb::PutResponse {
             header: header(4),
             prev_kv: request.get_ref().prev_kv.then(|| key_value(2, 3, 2, "2")),
@@ -178,7 +178,7 @@ impl Kv for Canned {
         &self,
         request: Request<pb::DeleteRangeRequest>,
     ) -> Result<Response<pb::DeleteRangeResponse>, Status> {
-        self.note(&request);
+        self.record(&request);
         Ok(Response::new(pb::DeleteRangeResponse {
             header: header(7),
             deleted: 1,
@@ -191,7 +191,7 @@ impl Kv for Canned {
         request: Request<pb::TxnRequest>,
     ) -> Result<Response<pb::TxnResponse>, Status> {
         use pb::response_op::Response as Inner;
-        self.note(&request);
+        self.record(&request);
         let put = pb::PutResponse {
             header: Some(pb::ResponseHeader {
                 revision: 12,
@@ -212,13 +212,13 @@ impl Kv for Canned {
         &self,
         request: Request<pb::CompactionRequest>,
     ) -> Result<Response<pb::CompactionResponse>, Status> {
-        self.note(&request);
+        self.record(&request);
         Ok(Response::new(pb::CompactionResponse { header: header(9) }))
     }
 }
 
 #[tonic::async_trait]
-impl Lease for Canned {
+impl Lease for MockServer {
     type LeaseKeepAliveStream = ReceiverStream<Result<pb::LeaseKeepAliveResponse, Status>>;
 
     async fn lease_grant(
@@ -227,7 +227,7 @@ impl Lease for Canned {
     ) -> Result<Response<pb::LeaseGrantResponse>, Status> {
         Ok(Response::new(pb::LeaseGrantResponse {
             header: header(11),
-            id: GRANTED,
+            id: GRANTED_LEASE_ID,
             ttl: request.get_ref().ttl,
             error: String::new(),
         }))
@@ -249,12 +249,16 @@ impl Lease for Canned {
         let (sender, receiver) = tokio::sync::mpsc::channel(1);
         tokio::spawn(async move {
             while let Ok(Some(request)) = requests.message().await {
-                let answer = pb::LeaseKeepAliveResponse {
+                let response = pb::LeaseKeepAliveResponse {
                     header: header(17),
                     id: request.id,
-                    ttl: if request.id == GRANTED { 10 } else { 0 },
+                    ttl: if request.id == GRANTED_LEASE_ID {
+                        10
+                    } else {
+                        0
+                    },
                 };
-                let _ = sender.send(Ok(answer)).await;
+                let _ = sender.send(Ok(response)).await;
             }
         });
         Ok(Response::new(ReceiverStream::new(receiver)))
@@ -292,7 +296,7 @@ impl Lease for Canned {
 }
 
 #[tonic::async_trait]
-impl Watch for Canned {
+impl Watch for MockServer {
     type WatchStream = ReceiverStream<Result<pb::WatchResponse, Status>>;
 
     /// A put and a deletion, then the server ends the watch; from revision 1 on, all is compacted.
@@ -307,8 +311,8 @@ impl Watch for Canned {
                 let Some(RequestUnion::CreateRequest(create)) = request.request_union else {
                     continue;
                 };
-                for answer in watch_answers(create.start_revision) {
-                    let _ = sender.send(Ok(answer)).await;
+                for response in watch_responses(create.start_revision) {
+                    let _ = sender.send(Ok(response)).await;
                 }
             }
         });
@@ -316,7 +320,7 @@ impl Watch for Canned {
     }
 }
 
-fn watch_answers(start_revision: i64) -> Vec<pb::WatchResponse> {
+fn watch_responses(start_revision: i64) -> Vec<pb::WatchResponse> {
     let created = pb::WatchResponse {
         header: header(5),
         created: true,
@@ -349,11 +353,11 @@ fn watch_answers(start_revision: i64) -> Vec<pb::WatchResponse> {
         events: vec![put, deletion],
         ..pb::WatchResponse::default()
     };
-    let over = pb::WatchResponse {
+    let canceled = pb::WatchResponse {
         header: header(5),
         canceled: true,
         cancel_reason: "etcdserver: no more".to_string(),
         ..pb::WatchResponse::default()
     };
-    vec![created, events, over]
+    vec![created, events, canceled]
 }

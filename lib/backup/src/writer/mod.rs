@@ -10,10 +10,10 @@
 //! A driver feeds [`Writer::observe`] and executes the actions of [`Writer::poll`]. Any action may
 //! fail, or take effect arbitrarily late. Nothing here reads a clock or touches the target.
 
-mod images;
 mod search;
 mod seek;
 mod session;
+mod snapshots;
 #[cfg(test)]
 mod tests;
 mod upkeep;
@@ -23,12 +23,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_proto::raftpb::Entry;
 
-use self::search::{Origin, Search};
+use self::search::{SearchReason, TimelineSearch};
 use self::session::Session;
 use crate::catalog::Catalog;
 use crate::head::Heads;
 use crate::moment::Moment;
-use crate::timestamps::{Now, Observation, Timestamps};
+use crate::timestamps::{ClockReading, Observation, Timestamps};
 
 /// The delay after a failure.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -173,7 +173,7 @@ pub struct Writer {
 #[derive(Debug)]
 enum Role {
     Follower,
-    Searching(Box<Search>),
+    Searching(Box<TimelineSearch>),
     Writing(Box<Session>),
 }
 
@@ -181,12 +181,12 @@ enum Role {
 #[derive(Debug, Default)]
 struct Context {
     settings: Settings,
-    now: Now,
+    now: ClockReading,
     timestamps: Timestamps,
     /// The term in which this member leads.
     term: Option<u64>,
     /// The start of the last linearizable read in that term.
-    confirmed: Option<Now>,
+    confirmed: Option<ClockReading>,
     /// The logical clock minus the monotonic clock, in milliseconds. The logical clock is never
     /// behind the wall clock or any heartbeat that was read, and never goes back.
     clock_offset: i64,
@@ -218,26 +218,29 @@ impl Writer {
 
     /// Records the member's status. Every member must report each change within milliseconds,
     /// and a confirmed status several times per second.
-    pub fn observe(&mut self, seen: &Observation) {
+    pub fn observe(&mut self, observation: &Observation) {
         let context = &mut self.context;
-        context.timestamps.record(seen);
-        context.observe_wall_clock(seen.after);
-        if seen.leader_term != context.term {
-            (context.term, context.confirmed) = (seen.leader_term, None);
+        context.timestamps.record(observation);
+        context.observe_wall_clock(observation.after);
+        if observation.leader_term != context.term {
+            (context.term, context.confirmed) = (observation.leader_term, None);
             self.retry_at = None;
-            self.become_role(match seen.leader_term {
-                Some(_) => Role::Searching(Search::new(Origin::Elected, seen.after.monotonic)),
+            self.become_role(match observation.leader_term {
+                Some(_) => Role::Searching(TimelineSearch::new(
+                    SearchReason::Elected,
+                    observation.after.monotonic,
+                )),
                 None => Role::Follower,
             });
         }
-        if seen.is_confirmed {
-            self.context.confirm(seen.before);
+        if observation.is_confirmed {
+            self.context.confirm(observation.before);
         }
     }
 
     /// The next action to start. Call it until it returns `None`, after each input and at least
     /// several times per second.
-    pub fn poll(&mut self, now: Now) -> Option<(Lane, Action)> {
+    pub fn poll(&mut self, now: ClockReading) -> Option<(Lane, Action)> {
         self.context.now = now;
         for lane in [Lane::Log, Lane::Image, Lane::Upkeep] {
             if self.running[lane as usize].is_some() {
@@ -258,12 +261,12 @@ impl Writer {
 
     fn next_action(&mut self, lane: Lane) -> Option<Action> {
         let context = &mut self.context;
-        let waits = self.retry_at.is_some_and(|at| context.now.monotonic < at);
+        let is_backing_off = self.retry_at.is_some_and(|at| context.now.monotonic < at);
         match (lane, &mut self.role) {
-            (Lane::Log, _) if waits => None,
+            (Lane::Log, _) if is_backing_off => None,
             (Lane::Log, Role::Searching(search)) => search.poll(context),
             (Lane::Log, Role::Writing(session)) => session.poll(context),
-            (Lane::Image, Role::Writing(session)) => session.poll_image(context, waits),
+            (Lane::Image, Role::Writing(session)) => session.poll_snapshot(context, is_backing_off),
             (Lane::Upkeep, Role::Writing(session)) => session.poll_upkeep(context),
             _ => None,
         }
@@ -273,7 +276,7 @@ impl Writer {
     ///
     /// # Panics
     /// If the outcome is not the one that the action documents.
-    pub fn complete(&mut self, now: Now, lane: Lane, result: Result<Outcome, String>) {
+    pub fn complete(&mut self, now: ClockReading, lane: Lane, result: Result<Outcome, String>) {
         self.context.now = now;
         if self.running[lane as usize].take() != Some(self.epoch) {
             self.must_discard |= matches!(result, Ok(Outcome::Taken { .. }));
@@ -298,13 +301,13 @@ impl Writer {
             (Lane::Log, Role::Writing(session), Ok(outcome)) => {
                 let since = session.behind_since(context).unwrap_or(now.monotonic);
                 if let Some(origin) = session.complete(context, outcome) {
-                    self.become_role(Role::Searching(Search::new(origin, since)));
+                    self.become_role(Role::Searching(TimelineSearch::new(origin, since)));
                 } else if session.is_between_rounds() && self.retry_at.take().is_some() {
                     context.notices.push(Notice::Recovered);
                 }
             }
             (Lane::Image, Role::Writing(session), result) => {
-                session.complete_image(context, result)
+                session.complete_snapshot(context, result)
             }
             (Lane::Upkeep, Role::Writing(session), result) => {
                 session.complete_upkeep(context, result);
@@ -359,7 +362,7 @@ impl Writer {
 
     fn become_role(&mut self, role: Role) {
         if let Role::Writing(session) = std::mem::replace(&mut self.role, role) {
-            self.must_discard |= session.holds_image();
+            self.must_discard |= session.has_pinned_snapshot();
         }
         self.epoch += 1;
     }
@@ -370,14 +373,14 @@ impl Context {
         self.term.expect("only a leader has a role that writes")
     }
 
-    fn confirm(&mut self, at: Now) {
+    fn confirm(&mut self, at: ClockReading) {
         self.confirmed = Some(at);
         self.advance_clock(at.wall.0, at);
         self.heartbeat = self.clock_offset.saturating_add(millis(at));
     }
 
     /// Makes the logical clock later than `time` from `now` on.
-    fn advance_clock(&mut self, time: i64, now: Now) {
+    fn advance_clock(&mut self, time: i64, now: ClockReading) {
         let offset = time.saturating_sub(millis(now)).saturating_add(1);
         self.clock_offset = self.clock_offset.max(offset);
     }
@@ -390,7 +393,7 @@ impl Context {
         }
     }
 
-    fn observe_wall_clock(&mut self, now: Now) {
+    fn observe_wall_clock(&mut self, now: ClockReading) {
         let offset = now.wall.0.saturating_sub(millis(now));
         let step = self.wall_offset.replace(offset);
         let step = step.map_or(0, |previous| offset.saturating_sub(previous));
@@ -400,7 +403,7 @@ impl Context {
     }
 }
 
-fn millis(now: Now) -> i64 {
+fn millis(now: ClockReading) -> i64 {
     i64::try_from(now.monotonic.as_millis()).unwrap_or(i64::MAX)
 }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::seek::Seek;
+use super::seek::PositionLookup;
 use super::session::Session;
 use super::{Action, CLOCK_STEP_MIN_MS, Context, Notice, Outcome, unexpected};
 use crate::catalog::{Catalog, Timeline};
@@ -26,7 +26,7 @@ const SEGMENTS_MAX: usize = 16;
 
 /// Why a leader has no timeline.
 #[derive(Debug)]
-pub(super) enum Origin {
+pub(super) enum SearchReason {
     /// It may continue an existing one.
     Elected,
     /// The WAL no longer has the entries that follow this head.
@@ -39,17 +39,17 @@ pub(super) enum Origin {
 }
 
 #[derive(Debug)]
-pub(super) struct Search {
+pub(super) struct TimelineSearch {
     /// The monotonic time since which the backup has been behind.
     pub(super) since: Duration,
-    origin: Origin,
+    reason: SearchReason,
     step: Step,
     heads: Heads,
     /// When the target was last read.
     read_at: Duration,
     /// The most recently written one is last.
     candidates: Vec<Candidate>,
-    headless: Vec<Headless>,
+    headless: Vec<HeadlessTimeline>,
     has_listed: bool,
 }
 
@@ -57,10 +57,10 @@ pub(super) struct Search {
 enum Step {
     ReadHeads,
     Choose,
-    Compare(Seek),
+    Compare(PositionLookup),
     List,
     ReadSegment,
-    Start(Seek),
+    Start(PositionLookup),
 }
 
 #[derive(Debug)]
@@ -73,16 +73,16 @@ struct Candidate {
 
 /// A timeline that was last written by version 0.1.0. Its position is read from its segments.
 #[derive(Debug)]
-struct Headless {
+struct HeadlessTimeline {
     head: Head,
     segments: Vec<Object>,
 }
 
-impl Search {
-    pub(super) fn new(origin: Origin, since: Duration) -> Box<Self> {
+impl TimelineSearch {
+    pub(super) fn new(reason: SearchReason, since: Duration) -> Box<Self> {
         Box::new(Self {
             since,
-            origin,
+            reason,
             step: Step::ReadHeads,
             heads: Heads::default(),
             read_at: since,
@@ -93,8 +93,8 @@ impl Search {
     }
 
     pub(super) fn restart(&mut self) {
-        let origin = std::mem::replace(&mut self.origin, Origin::Elected);
-        *self = *Self::new(origin, self.since);
+        let reason = std::mem::replace(&mut self.reason, SearchReason::Elected);
+        *self = *Self::new(reason, self.since);
     }
 
     pub(super) fn poll(&mut self, context: &Context) -> Option<Action> {
@@ -105,7 +105,7 @@ impl Search {
         }
         Some(match &self.step {
             Step::ReadHeads => Action::ReadHeads,
-            Step::Compare(seek) | Step::Start(seek) => seek.action(),
+            Step::Compare(lookup) | Step::Start(lookup) => lookup.action(),
             Step::List => Action::List,
             Step::ReadSegment => Action::Read(self.headless.last()?.segments.last()?.path.clone()),
             Step::Choose => unreachable!("a step was just chosen"),
@@ -117,9 +117,9 @@ impl Search {
         self.candidates
             .retain(|candidate| candidate.unchecked.iter().all(is_possible));
         match self.candidates.last().and_then(|it| it.unchecked.last()) {
-            Some(position) => Step::Compare(Seek::new(position.index)),
-            None if matches!(self.origin, Origin::Elected) && !self.has_listed => Step::List,
-            None => Step::Start(Seek::new(applied)),
+            Some(position) => Step::Compare(PositionLookup::new(position.index)),
+            None if matches!(self.reason, SearchReason::Elected) && !self.has_listed => Step::List,
+            None => Step::Start(PositionLookup::new(applied)),
         }
     }
 
@@ -129,18 +129,18 @@ impl Search {
         outcome: Outcome,
     ) -> Option<Box<Session>> {
         match (&mut self.step, outcome) {
-            (Step::Start(seek), Outcome::Entries(entries)) => {
-                let position = seek.complete(&entries)?;
+            (Step::Start(lookup), Outcome::Entries(entries)) => {
+                let position = lookup.complete(&entries)?;
                 return Some(self.start(context, position));
             }
-            (Step::Compare(seek), Outcome::Entries(entries)) => {
-                let position = seek.complete(&entries)?;
+            (Step::Compare(lookup), Outcome::Entries(entries)) => {
+                let position = lookup.complete(&entries)?;
                 self.step = Step::Choose;
                 return self.compare(context, position);
             }
             (Step::ReadHeads, Outcome::Heads(heads)) => {
                 context.observe_heads(&heads);
-                if matches!(self.origin, Origin::Elected) {
+                if matches!(self.reason, SearchReason::Elected) {
                     self.candidates = candidates(&heads, context);
                 }
                 self.heads = heads;
@@ -158,9 +158,9 @@ impl Search {
         None
     }
 
-    fn compare(&mut self, context: &mut Context, own: Position) -> Option<Box<Session>> {
+    fn compare(&mut self, context: &mut Context, local_position: Position) -> Option<Box<Session>> {
         let mut candidate = self.candidates.pop()?;
-        if candidate.unchecked.pop() != Some(own) {
+        if candidate.unchecked.pop() != Some(local_position) {
             return None;
         }
         if !candidate.unchecked.is_empty() {
@@ -172,11 +172,14 @@ impl Search {
             writer: context.settings.writer,
             ..candidate.head
         };
-        let step = context.now.wall.0.saturating_sub(head.complete);
+        let step = context.now.wall.0.saturating_sub(head.complete_until);
         if step < 0 && step.unsigned_abs() >= CLOCK_STEP_MIN_MS {
             context.notices.push(Notice::ClockStep(step));
         }
-        let checked = self.heads.of(&head.timeline).map(|it| it.announced);
+        let checked = self
+            .heads
+            .for_timeline(&head.timeline)
+            .map(|it| it.announced);
         let checked = checked.collect();
         Some(Session::resume(context, head, checked, self.since))
     }
@@ -199,20 +202,20 @@ impl Search {
             let Some(last) = segments.last() else {
                 continue;
             };
-            let mut heads = self.heads.of(path);
+            let mut heads = self.heads.for_timeline(path);
             if heads.all(|head| head.announced.index < last.last())
-                && is_open(&self.heads, path, context)
+                && may_write_to(&self.heads, path, context)
                 && self.headless.len() < HEADLESS_MAX
             {
                 let head = Head {
                     timeline: path.clone(),
                     lineage: summary.lineage.clone(),
-                    founded: summary.founded,
+                    lineage_start: summary.lineage_start,
                     end: last.last(),
-                    complete: last.time.0,
+                    complete_until: last.time.0,
                     ..Head::default()
                 };
-                self.headless.push(Headless { head, segments });
+                self.headless.push(HeadlessTimeline { head, segments });
             }
         }
     }
@@ -245,30 +248,30 @@ impl Search {
     }
 
     fn start(&self, context: &mut Context, position: Position) -> Box<Session> {
-        let (settings, founded) = (&context.settings, context.heartbeat);
-        let name = Timeline::begin(settings.cluster, settings.member, Moment(founded));
+        let (settings, lineage_start) = (&context.settings, context.heartbeat);
+        let name = Timeline::new_path(settings.cluster, settings.member, Moment(lineage_start));
         let timeline = format!("{name}-{:04x}", settings.writer & 0xffff);
         let mut head = Head {
             lineage: timeline.clone(),
-            founded,
+            lineage_start,
             timeline,
             term: context.term(),
             writer: settings.writer,
             announced: position,
             end: position.index,
-            complete: context.confirmed.unwrap_or_default().wall.0,
+            complete_until: context.confirmed.unwrap_or_default().wall.0,
             ..Head::default()
         };
-        let predecessor = match &self.origin {
-            Origin::Elected => None,
-            Origin::Gap(old) => {
+        let predecessor = match &self.reason {
+            SearchReason::Elected => None,
+            SearchReason::Gap(old) => {
                 context.notices.push(Notice::Lost(format!(
                     "entry {} was purged from the WAL before it was backed up",
                     old.end + 1
                 )));
                 Some(old)
             }
-            Origin::Overtaken(old, fork) => {
+            SearchReason::Overtaken(old, fork) => {
                 context.notices.push(Notice::Conflict(old.timeline.clone()));
                 head.fork = Some(fork.clone());
                 // If the clone has moved on to another timeline, the lineage is now the clone's.
@@ -276,35 +279,37 @@ impl Search {
                 let moved = heads.any(|it| it.lineage == old.lineage && it.timeline > old.timeline);
                 Some(old).filter(|_| !moved)
             }
-            Origin::Cloned(old) => {
+            SearchReason::Cloned(old) => {
                 context.notices.push(Notice::Conflict(old.clone()));
                 None
             }
         };
         if let Some(old) = predecessor {
-            (head.lineage, head.founded) = (old.lineage.clone(), old.founded);
+            (head.lineage, head.lineage_start) = (old.lineage.clone(), old.lineage_start);
         }
         Session::start(context, head, self.since)
     }
 }
 
 /// Whether this leader may write to a timeline, provided that its log matches.
-fn is_open(heads: &Heads, timeline: &str, context: &Context) -> bool {
+fn may_write_to(heads: &Heads, timeline: &str, context: &Context) -> bool {
     let is_earlier = |head: &Head| {
         head.term < context.term()
             || (head.term, head.writer) == (context.term(), context.settings.writer)
     };
-    heads.fork_of(timeline).is_none() && heads.of(timeline).all(is_earlier)
+    heads.fork_of(timeline).is_none() && heads.for_timeline(timeline).all(is_earlier)
 }
 
 fn candidates(heads: &Heads, context: &Context) -> Vec<Candidate> {
     let mut candidates = Vec::new();
     for head in &heads.valid {
-        if heads.latest(&head.timeline) != Some(head) || !is_open(heads, &head.timeline, context) {
+        if heads.latest(&head.timeline) != Some(head)
+            || !may_write_to(heads, &head.timeline, context)
+        {
             continue;
         }
         // The latest writer has checked the positions before its own end.
-        let announced = heads.of(&head.timeline).map(|it| it.announced);
+        let announced = heads.for_timeline(&head.timeline).map(|it| it.announced);
         candidates.push(Candidate {
             head: head.clone(),
             unchecked: announced.filter(|it| it.index >= head.end).collect(),

@@ -9,12 +9,12 @@ use crate::head::{Position, fingerprint};
 const EMPTY_ENTRIES_MAX: u64 = 4096;
 
 #[derive(Debug)]
-pub(super) struct Seek {
+pub(super) struct PositionLookup {
     position: Position,
-    at: u64,
+    next_index: u64,
 }
 
-impl Seek {
+impl PositionLookup {
     pub(super) fn new(index: u64) -> Self {
         let position = Position {
             index,
@@ -22,29 +22,33 @@ impl Seek {
         };
         Self {
             position,
-            at: index,
+            next_index: index,
         }
     }
 
     pub(super) fn action(&self) -> Action {
         Action::CopyLog {
-            first: self.at,
-            last: self.at,
+            first: self.next_index,
+            last: self.next_index,
             bytes_max: u64::MAX,
         }
     }
 
     /// Takes the result of [`Seek::action`], and returns the position once it is known.
     pub(super) fn complete(&mut self, entries: &[Entry]) -> Option<Position> {
-        let Some(entry) = entries.first().filter(|entry| entry.index == self.at) else {
+        let Some(entry) = entries
+            .first()
+            .filter(|entry| entry.index == self.next_index)
+        else {
             return Some(self.position);
         };
         if entry.index == self.position.index {
             self.position.term = entry.term;
         }
         self.position.fingerprint = fingerprint(entry).unwrap_or(0);
-        self.at = self.at.saturating_sub(1);
-        let gives_up = self.at == 0 || self.position.index - self.at > EMPTY_ENTRIES_MAX;
+        self.next_index = self.next_index.saturating_sub(1);
+        let gives_up =
+            self.next_index == 0 || self.position.index - self.next_index > EMPTY_ENTRIES_MAX;
         (self.position.fingerprint != 0 || gives_up).then_some(self.position)
     }
 }

@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use quorate_proto::raftpb::Entry;
 
-use super::images::Images;
-use super::search::Origin;
-use super::seek::Seek;
+use super::search::SearchReason;
+use super::seek::PositionLookup;
+use super::snapshots::SnapshotScheduler;
 use super::upkeep::Upkeep;
 use super::{Action, Context, Notice, Outcome, unexpected};
 use crate::head::{Fork, Head, Heads, Position};
@@ -44,10 +44,10 @@ pub(super) struct Session {
     claim: Option<Vec<Position>>,
     is_new: bool,
     /// Uploads may reach this entry: it was announced, and no other writer has appeared since.
-    cleared: u64,
+    upload_limit: u64,
     step: Step,
     /// The first entry that is neither uploaded nor in `segment`.
-    next: u64,
+    next_index: u64,
     segment: Builder,
     /// Whether the WAL no longer has `next`.
     has_gap: bool,
@@ -56,8 +56,8 @@ pub(super) struct Session {
     last_round: Duration,
     is_round_due: bool,
     /// `Head::end` as it is in the target.
-    recorded: Option<u64>,
-    images: Images,
+    recorded_end: Option<u64>,
+    snapshots: SnapshotScheduler,
     upkeep: Upkeep,
 }
 
@@ -65,7 +65,7 @@ pub(super) struct Session {
 enum Step {
     /// Between rounds, entries are copied early, before a checkpoint can purge them.
     Idle,
-    Seek(Seek),
+    LookUpPosition(PositionLookup),
     Announce,
     Check,
     Fill,
@@ -77,7 +77,7 @@ impl Session {
     pub(super) fn start(context: &Context, head: Head, since: Duration) -> Box<Self> {
         let mut session = Self::resume(context, head, Vec::new(), since);
         session.is_new = true;
-        session.images.want(since);
+        session.snapshots.request(since);
         session
     }
 
@@ -90,16 +90,16 @@ impl Session {
         Box::new(Self {
             claim: Some(checked),
             is_new: false,
-            cleared: 0,
+            upload_limit: 0,
             step: Step::Idle,
-            next: head.end + 1,
+            next_index: head.end + 1,
             segment: Builder::default(),
             has_gap: false,
             uploads: 0,
             last_round: since,
             is_round_due: true,
-            recorded: None,
-            images: Images::default(),
+            recorded_end: None,
+            snapshots: SnapshotScheduler::default(),
             upkeep: Upkeep::new(context),
             head,
         })
@@ -123,14 +123,14 @@ impl Session {
                 // A claim announces nothing new, in case it turns out to be a clone's.
                 Step::Announce
             } else if applied > self.head.announced.index {
-                Step::Seek(Seek::new(applied))
-            } else if self.head.announced.index > self.cleared {
+                Step::LookUpPosition(PositionLookup::new(applied))
+            } else if self.head.announced.index > self.upload_limit {
                 Step::Announce
             } else {
                 Step::Check
             };
         }
-        if matches!(self.step, Step::Fill) && self.copy(self.cleared).is_none() {
+        if matches!(self.step, Step::Fill) && self.copy(self.upload_limit).is_none() {
             self.step = match self.segment.range() {
                 Some(_) => Step::Upload,
                 None => Step::Record,
@@ -138,10 +138,10 @@ impl Session {
         }
         match &self.step {
             Step::Idle => self.copy(applied),
-            Step::Seek(seek) => Some(seek.action()),
+            Step::LookUpPosition(lookup) => Some(lookup.action()),
             Step::Announce | Step::Record => Some(self.put_head(context)),
             Step::Check => Some(Action::ReadHeads),
-            Step::Fill => self.copy(self.cleared),
+            Step::Fill => self.copy(self.upload_limit),
             Step::Upload => Some(self.put_segment(context)),
         }
     }
@@ -155,10 +155,9 @@ impl Session {
             || waiting.is_some_and(|since| now >= since + SEGMENT_AGE)
             || now >= self.last_round + HEARTBEAT_INTERVAL
             || context.stop_at.is_some_and(|index| self.head.end < index)
-            || self
-                .images
-                .held()
-                .is_some_and(|index| self.cleared < index && index <= context.timestamps.applied())
+            || self.snapshots.pinned_index().is_some_and(|index| {
+                self.upload_limit < index && index <= context.timestamps.applied()
+            })
     }
 
     fn oldest_waiting(&self, context: &Context) -> Option<Duration> {
@@ -167,9 +166,9 @@ impl Session {
     }
 
     fn copy(&self, last: u64) -> Option<Action> {
-        let has_room = self.segment.bytes() < SEGMENT_BYTES;
-        (self.next <= last && has_room && !self.has_gap).then_some(Action::CopyLog {
-            first: self.next,
+        let has_capacity = self.segment.bytes() < SEGMENT_BYTES;
+        (self.next_index <= last && has_capacity && !self.has_gap).then_some(Action::CopyLog {
+            first: self.next_index,
             last,
             bytes_max: COPY_BYTES,
         })
@@ -177,15 +176,18 @@ impl Session {
 
     fn put_head(&mut self, context: &Context) -> Action {
         self.head.heartbeat = context.heartbeat;
-        if let Some(complete) = context.timestamps.complete(self.head.end) {
-            self.head.complete = complete.0;
+        if let Some(complete) = context.timestamps.complete_until(self.head.end) {
+            self.head.complete_until = complete.0;
         }
         Action::Put(self.head.path(), self.head.to_bytes())
     }
 
     fn put_segment(&self, context: &Context) -> Action {
         let (first, last) = self.segment.range().expect("it is not empty");
-        assert!(last <= self.cleared, "only announced entries are uploaded");
+        assert!(
+            last <= self.upload_limit,
+            "only announced entries are uploaded"
+        );
         let sample = context.timestamps.sample(last).expect("it was applied");
         let (revision, time) = (sample.revision, sample.until.wall);
         let settings = &context.settings;
@@ -197,24 +199,28 @@ impl Session {
     }
 
     /// Returns the reason if the leader has to leave the timeline.
-    pub(super) fn complete(&mut self, context: &mut Context, outcome: Outcome) -> Option<Origin> {
+    pub(super) fn complete(
+        &mut self,
+        context: &mut Context,
+        outcome: Outcome,
+    ) -> Option<SearchReason> {
         match (&mut self.step, outcome) {
             (Step::Idle | Step::Fill, Outcome::Entries(entries)) => self.collect(context, &entries),
-            (Step::Seek(seek), Outcome::Entries(entries)) => {
-                self.head.announced = seek.complete(&entries)?;
+            (Step::LookUpPosition(lookup), Outcome::Entries(entries)) => {
+                self.head.announced = lookup.complete(&entries)?;
                 self.step = Step::Announce;
             }
             (Step::Announce, Outcome::Done) => {
-                self.recorded = Some(self.head.end);
+                self.recorded_end = Some(self.head.end);
                 self.step = Step::Check;
             }
             (Step::Check, Outcome::Heads(heads)) => return self.check(context, heads),
             (Step::Upload, Outcome::Done) => self.on_uploaded(context),
             (Step::Record, Outcome::Done) => {
-                self.recorded = Some(self.head.end);
+                self.recorded_end = Some(self.head.end);
                 self.end_round(context);
                 if self.has_gap && self.segment.range().is_none() {
-                    return Some(Origin::Gap(self.head.clone()));
+                    return Some(SearchReason::Gap(self.head.clone()));
                 }
             }
             (_, outcome) => unexpected(&outcome),
@@ -223,45 +229,54 @@ impl Session {
     }
 
     fn collect(&mut self, context: &Context, entries: &[Entry]) {
-        if entries.first().is_none_or(|entry| entry.index != self.next) {
+        if entries
+            .first()
+            .is_none_or(|entry| entry.index != self.next_index)
+        {
             self.has_gap = true;
             return;
         }
-        let floor = Moment(self.head.complete);
+        let floor = Moment(self.head.complete_until);
         for entry in entries {
-            let (time, since) = context.timestamps.of(entry.index, entry.term, floor);
+            let (time, since) = context
+                .timestamps
+                .time_bounds(entry.index, entry.term, floor);
             self.segment.add_with_time(entry, time, since);
-            self.next = entry.index + 1;
+            self.next_index = entry.index + 1;
         }
     }
 
-    fn check(&mut self, context: &mut Context, heads: Heads) -> Option<Origin> {
+    fn check(&mut self, context: &mut Context, heads: Heads) -> Option<SearchReason> {
         context.observe_heads(&heads);
         let own = &self.head;
         let is_own = |head: &Head| (head.term, head.writer) == (own.term, own.writer);
-        let others = || heads.of(&own.timeline).filter(|head| !is_own(head));
+        let others = || {
+            heads
+                .for_timeline(&own.timeline)
+                .filter(|head| !is_own(head))
+        };
         let is_forked = heads.fork_of(&own.timeline).is_some();
         let is_overtaken = others().any(|head| head.term >= own.term);
         if let Some(checked) = &self.claim {
             let is_checked = |head: &Head| checked.contains(&head.announced);
             if is_forked || is_overtaken || !others().all(is_checked) {
-                return Some(Origin::Elected);
+                return Some(SearchReason::Elected);
             }
         } else if is_overtaken {
             let fork = Fork {
                 timeline: own.timeline.clone(),
-                shared: self.cleared,
+                last_shared: self.upload_limit,
                 end: own.end,
-                complete: own.complete,
+                complete_until: own.complete_until,
                 heartbeat: own.heartbeat,
             };
-            return Some(Origin::Overtaken(own.clone(), fork));
+            return Some(SearchReason::Overtaken(own.clone(), fork));
         } else if is_forked {
-            return Some(Origin::Cloned(own.timeline.clone()));
+            return Some(SearchReason::Cloned(own.timeline.clone()));
         }
-        let is_missing = !heads.of(&own.timeline).any(is_own);
+        let is_missing = !heads.for_timeline(&own.timeline).any(is_own);
         self.upkeep.on_heads(context, own, heads, is_missing);
-        self.cleared = own.announced.index;
+        self.upload_limit = own.announced.index;
         if self.claim.take().is_some() {
             let (path, next) = (own.timeline.clone(), own.end + 1);
             context.notices.push(if self.is_new {
@@ -278,11 +293,11 @@ impl Session {
 
     fn on_uploaded(&mut self, context: &Context) {
         let segment = std::mem::take(&mut self.segment);
-        self.images.on_segment(segment.bytes() as u64);
-        self.head.end = self.next - 1;
+        self.snapshots.on_segment(segment.bytes() as u64);
+        self.head.end = self.next_index - 1;
         self.uploads += 1;
         let is_busy = context.timestamps.applied() > self.head.end;
-        if self.next <= self.cleared && self.uploads < SEGMENTS_PER_ROUND {
+        if self.next_index <= self.upload_limit && self.uploads < SEGMENTS_PER_ROUND {
             self.step = Step::Fill;
         } else if is_busy && !self.has_gap && context.stop_at.is_none() {
             // The next round is near, and its announcement records the end too.
@@ -304,14 +319,18 @@ impl Session {
     }
 
     pub(super) fn has_flushed(&self, index: u64) -> bool {
-        self.is_between_rounds() && self.recorded >= Some(index) && self.images.is_settled()
+        self.is_between_rounds() && self.recorded_end >= Some(index) && self.snapshots.is_settled()
     }
 
     pub(super) fn behind_since(&self, context: &Context) -> Option<Duration> {
         // A target that hangs or fails is reported on an idle cluster too.
         let is_overdue = context.now.monotonic > self.last_round + 2 * HEARTBEAT_INTERVAL;
         let stalled = (is_overdue || self.claim.is_some()).then_some(self.last_round);
-        let reasons = [self.oldest_waiting(context), self.images.wanted(), stalled];
+        let reasons = [
+            self.oldest_waiting(context),
+            self.snapshots.needed_since(),
+            stalled,
+        ];
         reasons.into_iter().flatten().min()
     }
 
@@ -319,32 +338,32 @@ impl Session {
         self.upkeep.has_conflict(context)
     }
 
-    pub(super) fn holds_image(&self) -> bool {
-        self.images.held().is_some()
+    pub(super) fn has_pinned_snapshot(&self) -> bool {
+        self.snapshots.pinned_index().is_some()
     }
 
-    pub(super) fn poll_image(&mut self, context: &Context, is_failing: bool) -> Option<Action> {
+    pub(super) fn poll_snapshot(&mut self, context: &Context, is_failing: bool) -> Option<Action> {
         if self.claim.is_some() {
             return None;
         }
         let timeline = &self.head.timeline;
-        self.images
-            .poll(context, timeline, self.cleared, is_failing)
+        self.snapshots
+            .poll(context, timeline, self.upload_limit, is_failing)
     }
 
-    pub(super) fn complete_image(
+    pub(super) fn complete_snapshot(
         &mut self,
         context: &mut Context,
         result: Result<Outcome, String>,
     ) {
-        self.images.complete(context, result);
+        self.snapshots.complete(context, result);
     }
 
     pub(super) fn poll_upkeep(&mut self, context: &Context) -> Option<Action> {
         if self.claim.is_some() || context.stop_at.is_some() {
             return None;
         }
-        self.upkeep.poll(context, &self.head, &self.images)
+        self.upkeep.poll(context, &self.head, &self.snapshots)
     }
 
     pub(super) fn complete_upkeep(
@@ -353,6 +372,6 @@ impl Session {
         result: Result<Outcome, String>,
     ) {
         self.upkeep
-            .complete(context, &self.head, &mut self.images, result);
+            .complete(context, &self.head, &mut self.snapshots, result);
     }
 }

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use super::images::Images;
+use super::snapshots::SnapshotScheduler;
 use super::{Action, Context, Notice, Outcome, unexpected};
 use crate::catalog::{Cluster, Timeline, expired};
 use crate::head::{Head, Heads, is_head};
@@ -45,9 +45,9 @@ pub(super) struct Upkeep {
     missing: Option<u64>,
     has_audited: bool,
     /// When a heartbeat of another cluster was last seen.
-    rival_seen: Option<Duration>,
+    conflict_seen_at: Option<Duration>,
     /// Whether a restore without `--timeline` would not use this lineage.
-    is_passed_over: bool,
+    is_shadowed: bool,
 }
 
 #[derive(Debug, Default)]
@@ -58,7 +58,7 @@ enum Step {
     /// Holds what was known before the listing began, since later uploads may be missing from it.
     List {
         end: u64,
-        image: Option<Object>,
+        snapshot: Option<Object>,
         heads: Heads,
     },
     Remove(usize),
@@ -75,7 +75,7 @@ impl Upkeep {
     pub(super) fn on_heads(
         &mut self,
         context: &mut Context,
-        own: &Head,
+        own_head: &Head,
         heads: Heads,
         is_own_missing: bool,
     ) {
@@ -83,9 +83,9 @@ impl Upkeep {
             (self.check_at, self.audit_at) = (Duration::ZERO, Duration::ZERO);
         }
         let has_advanced = |head: &&Head| {
-            let mut known = self.heads.of(&head.timeline);
-            head.timeline != own.timeline
-                && head.writer != own.writer
+            let mut known = self.heads.for_timeline(&head.timeline);
+            head.timeline != own_head.timeline
+                && head.writer != own_head.writer
                 && known.all(|known| known.heartbeat < head.heartbeat)
         };
         if !self.heads.valid.is_empty()
@@ -95,21 +95,21 @@ impl Upkeep {
                 let timeline = rival.timeline.clone();
                 context.notices.push(Notice::Conflict(timeline));
             }
-            self.rival_seen = Some(context.now.monotonic);
+            self.conflict_seen_at = Some(context.now.monotonic);
         }
         self.heads = heads;
     }
 
     pub(super) fn has_conflict(&self, context: &Context) -> bool {
         let is_recent = |seen| context.now.monotonic < seen + CONFLICT_DURATION;
-        self.is_passed_over || self.rival_seen.is_some_and(is_recent)
+        self.is_shadowed || self.conflict_seen_at.is_some_and(is_recent)
     }
 
     pub(super) fn poll(
         &mut self,
         context: &Context,
-        own: &Head,
-        images: &Images,
+        own_head: &Head,
+        snapshots: &SnapshotScheduler,
     ) -> Option<Action> {
         let now = context.now.monotonic;
         if !self.expired.is_empty() {
@@ -122,13 +122,13 @@ impl Upkeep {
         }
         self.check_at = now + CHECK_INTERVAL;
         if now < self.audit_at {
-            let path = images.newest()?.path.clone();
+            let path = snapshots.newest()?.path.clone();
             self.step = Step::Probe;
             return Some(Action::Probe(path));
         }
         self.step = Step::List {
-            end: own.end,
-            image: images.newest().cloned(),
+            end: own_head.end,
+            snapshot: snapshots.newest().cloned(),
             heads: self.heads.clone(),
         };
         Some(Action::List)
@@ -137,8 +137,8 @@ impl Upkeep {
     pub(super) fn complete(
         &mut self,
         context: &mut Context,
-        own: &Head,
-        images: &mut Images,
+        own_head: &Head,
+        snapshots: &mut SnapshotScheduler,
         result: Result<Outcome, String>,
     ) {
         match (std::mem::take(&mut self.step), result) {
@@ -146,14 +146,21 @@ impl Upkeep {
             (Step::Probe, Ok(Outcome::Exists(false))) => {
                 (self.check_at, self.audit_at) = (Duration::ZERO, Duration::ZERO);
             }
-            (Step::List { end, image, heads }, Ok(Outcome::Catalog(catalog))) => {
+            (
+                Step::List {
+                    end,
+                    snapshot,
+                    heads,
+                },
+                Ok(Outcome::Catalog(catalog)),
+            ) => {
                 // A listing cannot judge an image that was stored while it ran.
-                if image.as_ref() == images.newest() {
+                if snapshot.as_ref() == snapshots.newest() {
                     let id = context.settings.cluster;
                     let cluster = catalog.clusters.into_iter().find(|it| it.id == id);
                     let timelines = cluster.map(|it| it.timelines).unwrap_or_default();
                     let inventory = Inventory::new(Cluster { id, timelines }, &heads);
-                    self.audit(context, own, end, images, &inventory);
+                    self.audit(context, own_head, end, snapshots, &inventory);
                 }
             }
             (Step::Remove(count), Ok(_)) => context.notices.push(Notice::Removed(count)),
@@ -169,25 +176,26 @@ impl Upkeep {
     fn audit(
         &mut self,
         context: &mut Context,
-        own: &Head,
+        own_head: &Head,
         end: u64,
-        images: &mut Images,
+        snapshots: &mut SnapshotScheduler,
         inventory: &Inventory,
     ) {
         let (now, all) = (context.now.monotonic, inventory.timelines());
         let objects = all
             .iter()
-            .map(|it| it.timeline.segments.len())
+            .map(|listed| listed.timeline.segments.len())
             .sum::<usize>();
         let objects = u32::try_from(objects).unwrap_or(u32::MAX);
         self.audit_at = now + AUDIT_INTERVAL_PER_OBJECT * objects;
-        let is_foreign = |it: &&Summary| it.lineage != own.lineage || it.is_forked();
+        let is_foreign =
+            |listed: &&Summary| listed.lineage != own_head.lineage || listed.is_forked();
         let others = all.iter().filter(is_foreign);
-        if let Some(latest) = others.clone().map(|it| it.heartbeat).max() {
+        if let Some(latest) = others.clone().map(|listed| listed.heartbeat).max() {
             context.advance_clock(latest, context.now);
         }
-        let foreign = others.filter(|it| it.timeline.newest().is_some());
-        let foreign: Vec<_> = foreign.map(|it| it.timeline.path.clone()).collect();
+        let foreign = others.filter(|listed| listed.timeline.newest().is_some());
+        let foreign: Vec<_> = foreign.map(|listed| listed.timeline.path.clone()).collect();
         if !std::mem::replace(&mut self.has_audited, true) && !foreign.is_empty() {
             context.notices.push(Notice::Foreign(foreign));
         }
@@ -198,17 +206,20 @@ impl Upkeep {
             context.notices.push(Notice::Failed(error));
         }
 
-        let empty = Timeline::empty(&own.timeline);
-        let summary = all.iter().find(|it| it.timeline.path == own.timeline);
-        let timeline = summary.map_or(&empty, |it| &it.timeline);
-        if !self.check_objects(context, timeline, end, images) {
+        let empty = Timeline::empty(&own_head.timeline);
+        let summary = all
+            .iter()
+            .find(|listed| listed.timeline.path == own_head.timeline);
+        let timeline = summary.map_or(&empty, |listed| &listed.timeline);
+        if !self.check_objects(context, timeline, end, snapshots) {
             return;
         }
-        self.is_passed_over = inventory.eligible().pop().is_none_or(|newest| {
-            newest.lineage != own.lineage || inventory.check_unrivaled(newest).is_err()
+        self.is_shadowed = inventory.eligible().pop().is_none_or(|newest| {
+            newest.lineage != own_head.lineage
+                || inventory.check_no_concurrent_cluster(newest).is_err()
         });
         if now >= self.remove_at {
-            self.retain(context, own, timeline, inventory);
+            self.apply_retention(context, own_head, timeline, inventory);
         }
     }
 
@@ -218,22 +229,25 @@ impl Upkeep {
         context: &mut Context,
         timeline: &Timeline,
         end: u64,
-        images: &mut Images,
+        snapshots: &mut SnapshotScheduler,
     ) -> bool {
-        let missing_after = |image: &Object| {
-            let missing = timeline.missing_after(image.last(), end);
+        let missing_after = |snapshot: &Object| {
+            let missing = timeline.missing_after(snapshot.last(), end);
             missing.filter(|missing| *missing <= end)
         };
         let oldest = timeline.images.first();
         let missing = oldest.and_then(missing_after);
-        let lost_image = self.oldest.take().or_else(|| images.newest().cloned());
+        let lost_snapshot = self.oldest.take().or_else(|| snapshots.newest().cloned());
         // Retention, by this leader or a deposed one, leaves an image that is old enough.
         let retention = context.settings.retention.unwrap_or(Duration::MAX);
-        let is_too_new = |image: &Object| context.now.wall.since(image.time) < retention;
-        let lost_image = lost_image
+        let is_too_new = |snapshot: &Object| context.now.wall.since(snapshot.time) < retention;
+        let lost_snapshot = lost_snapshot
             .filter(|known| oldest.is_none_or(|it| it.kind > known.kind && is_too_new(it)));
-        let reason = if let Some(image) = lost_image {
-            Some(format!("{} is missing from the backup target", image.path))
+        let reason = if let Some(snapshot) = lost_snapshot {
+            Some(format!(
+                "{} is missing from the backup target",
+                snapshot.path
+            ))
         } else if let Some(index) = missing.filter(|_| missing != self.missing) {
             let path = &timeline.path;
             Some(format!(
@@ -246,21 +260,29 @@ impl Upkeep {
         (self.oldest, self.missing) = (oldest.cloned(), missing);
 
         let newest = timeline.images.last();
-        let Some(newest) = newest.filter(|image| missing_after(image).is_none()) else {
-            images.want(context.now.monotonic);
+        let Some(newest) = newest.filter(|snapshot| missing_after(snapshot).is_none()) else {
+            snapshots.request(context.now.monotonic);
             return false;
         };
-        let (segments, _) = timeline.after(newest.last());
-        images.found(newest, segments.iter().map(|it| it.bytes).sum());
+        let (segments, _) = timeline.segments_after(newest.last());
+        snapshots.on_restorable(newest, segments.iter().map(|it| it.bytes).sum());
         true
     }
 
-    fn retain(&mut self, context: &Context, own: &Head, timeline: &Timeline, all: &Inventory) {
+    fn apply_retention(
+        &mut self,
+        context: &Context,
+        own_head: &Head,
+        timeline: &Timeline,
+        all: &Inventory,
+    ) {
         // A predecessor that was forked, or is still being written, holds a clone's entries too.
-        let started = Timeline::started(&own.timeline).unwrap_or_default().0;
+        let started = Timeline::start_time(&own_head.timeline)
+            .unwrap_or_default()
+            .0;
         let is_predecessor = |it: &&Summary| {
-            it.lineage == own.lineage
-                && it.timeline.path < own.timeline
+            it.lineage == own_head.lineage
+                && it.timeline.path < own_head.timeline
                 && !it.is_forked()
                 && it.heartbeat <= started.saturating_add(CONCURRENT_MS)
         };
@@ -287,9 +309,12 @@ impl Upkeep {
             let mut timelines = all.timelines().iter().map(|it| &it.timeline);
             timelines.any(|it| it.path == path && it.newest().is_some())
         };
-        let heads = emptied.flat_map(|it| self.heads.of(&it.path));
+        let heads = emptied.flat_map(|it| self.heads.for_timeline(&it.path));
         let heads = heads.filter(|it| it.fork.as_ref().is_none_or(|it| !has_objects(&it.timeline)));
-        let superseded = self.heads.of(&own.timeline).filter(|it| it.term < own.term);
+        let superseded = self
+            .heads
+            .for_timeline(&own_head.timeline)
+            .filter(|it| it.term < own_head.term);
         self.expired.extend(heads.chain(superseded).map(Head::path));
     }
 }

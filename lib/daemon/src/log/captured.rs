@@ -1,6 +1,7 @@
 //! Log lines that a test wants to see.
 
 use super::{LogConfig, Logger};
+pub use crate::compat::log_captured::*;
 
 /// The lines of what `work` logs.
 pub fn logged(config: &LogConfig, work: impl FnOnce()) -> Vec<String> {
@@ -12,7 +13,7 @@ pub fn logged(config: &LogConfig, work: impl FnOnce()) -> Vec<String> {
 }
 
 /// Replaces the two parts that change from run to run.
-pub fn steady(line: &str) -> String {
+pub fn normalize(line: &str) -> String {
     let value: serde_json::Value = serde_json::from_str(line).expect("a line is JSON");
     let (time, caller) = (
         value["ts"].as_str().unwrap(),

@@ -11,7 +11,7 @@ use std::time::Duration;
 use super::line::Line;
 
 /// A journal that takes nothing for this long does not get the line.
-const WRITE_MAX: Duration = Duration::from_millis(200);
+const WRITE_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Where the journal listens.
 const SOCKET: &str = "/run/systemd/journal/socket";
@@ -36,7 +36,7 @@ impl Journal {
         socket.connect(path).map_err(|error| {
             io::Error::new(error.kind(), format!("{}: {error}", path.display()))
         })?;
-        socket.set_write_timeout(Some(WRITE_MAX))?;
+        socket.set_write_timeout(Some(WRITE_TIMEOUT))?;
         let binary = std::env::args_os().next().unwrap_or_default();
         let name = Path::new(&binary).file_name().unwrap_or_default();
         Ok(Self {
@@ -51,14 +51,14 @@ impl Journal {
         let text = line.text.trim_end_matches('\n');
         let mut fields = self.datagram.borrow_mut();
         fields.clear();
-        append(&mut fields, "PRIORITY", priority(line.level));
-        append(&mut fields, "MESSAGE", text);
+        append_field(&mut fields, "PRIORITY", priority(line.level));
+        append_field(&mut fields, "MESSAGE", text);
         let package = line
             .caller
             .rsplit_once('/')
             .map_or(".", |(package, _)| package);
-        append(&mut fields, "PACKAGE", package);
-        append(&mut fields, "SYSLOG_IDENTIFIER", &self.identifier);
+        append_field(&mut fields, "PACKAGE", package);
+        append_field(&mut fields, "SYSLOG_IDENTIFIER", &self.identifier);
         match self.socket.send(&fields) {
             Ok(_) => Ok(()),
             Err(_) => io::stderr().lock().write_all(line.text.as_bytes()),
@@ -78,7 +78,7 @@ fn priority(level: &str) -> &'static str {
 }
 
 /// A text of several lines comes with its length instead of an end.
-fn append(fields: &mut Vec<u8>, name: &str, value: &str) {
+fn append_field(fields: &mut Vec<u8>, name: &str, value: &str) {
     fields.extend_from_slice(name.as_bytes());
     if value.contains('\n') {
         fields.push(b'\n');
@@ -132,22 +132,22 @@ mod tests {
     }
 
     #[test]
-    fn a_journal_that_takes_nothing_holds_nobody_up() {
+    fn write_to_a_stalled_journal_times_out() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("socket");
         let _silent = UnixDatagram::bind(&path).unwrap();
         let journal = Journal::open_at(&path).unwrap();
         let is_late = |_| {
-            let began = std::time::Instant::now();
+            let started = std::time::Instant::now();
             journal.write(&line("info", "one too many\n")).unwrap();
-            began.elapsed() >= WRITE_MAX
+            started.elapsed() >= WRITE_TIMEOUT
         };
         // Its queue is full after some hundred lines.
         assert!((0..10_000).any(is_late));
     }
 
     #[test]
-    fn without_a_journal_there_is_no_way_to_it() {
+    fn missing_journal_fails_to_open_and_closed_journal_falls_back() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("socket");
         let error = Journal::open_at(&path).map(drop).unwrap_err();

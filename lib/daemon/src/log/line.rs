@@ -7,14 +7,14 @@ use tracing::Event;
 use tracing::field::{Field, Visit};
 
 /// The field that holds further fields as one JSON object.
-const MORE: &str = "more";
+const EXTRA_FIELDS: &str = "more";
 
 /// Now, in the time zone of this machine, as etcd writes it: microseconds, and `Z` for UTC.
 pub(super) fn timestamp() -> String {
-    text_of(&ZonedDateTime::now())
+    format_timestamp(&ZonedDateTime::now())
 }
 
-fn text_of(time: &ZonedDateTime) -> String {
+fn format_timestamp(time: &ZonedDateTime) -> String {
     let zone = if time.offset().seconds() == 0 {
         "Z".to_owned()
     } else {
@@ -185,7 +185,7 @@ impl Fields {
         write!(self.fields, "{}{colon}{json}", quoted(field.name())).expect("a string takes all");
     }
 
-    fn splice(&mut self, members: &str) {
+    fn add_members(&mut self, members: &str) {
         if !members.is_empty() {
             let comma = if self.fields.is_empty() { "" } else { "," };
             write!(self.fields, "{comma}{members}").expect("a string takes all");
@@ -229,7 +229,7 @@ impl Visit for Fields {
             .strip_prefix('{')
             .and_then(|rest| rest.strip_suffix('}'));
         match object {
-            Some(members) if field.name() == MORE => self.splice(members),
+            Some(members) if field.name() == EXTRA_FIELDS => self.add_members(members),
             _ => self.add_text(field, value),
         }
     }
@@ -258,9 +258,9 @@ mod tests {
     #[test]
     fn times_carry_microseconds_and_the_zone() {
         let utc: ZonedDateTime = "2026-08-20T14:13:15.123456789+00:00[UTC]".parse().unwrap();
-        assert_eq!(text_of(&utc), "2026-08-20T14:13:15.123456Z");
+        assert_eq!(format_timestamp(&utc), "2026-08-20T14:13:15.123456Z");
         let summer = utc.with_time_zone(jiff::tz::TimeZone::fixed(jiff::tz::offset(1)));
-        assert_eq!(text_of(&summer), "2026-08-20T15:13:15.123456+0100");
+        assert_eq!(format_timestamp(&summer), "2026-08-20T15:13:15.123456+0100");
     }
 
     #[test]

@@ -162,10 +162,10 @@ impl Logger {
     }
 
     /// Libraries below us are heard only when something is wrong: their debug lines are many.
-    fn wants(&self, metadata: &Metadata<'_>) -> bool {
+    fn is_enabled(&self, metadata: &Metadata<'_>) -> bool {
         let target = metadata.target();
-        let ours = target.starts_with("quorate") || target == FATAL;
-        let level = if ours {
+        let is_own_crate = target.starts_with("quorate") || target == FATAL;
+        let level = if is_own_crate {
             self.level
         } else {
             self.level.min(Level::WARN)
@@ -185,7 +185,7 @@ impl Drop for Logger {
 
 impl Subscriber for Logger {
     fn register_callsite(&self, metadata: &'static Metadata<'static>) -> Interest {
-        if self.wants(metadata) {
+        if self.is_enabled(metadata) {
             Interest::always()
         } else {
             Interest::never()
@@ -193,7 +193,7 @@ impl Subscriber for Logger {
     }
 
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        self.wants(metadata)
+        self.is_enabled(metadata)
     }
 
     fn max_level_hint(&self) -> Option<tracing::level_filters::LevelFilter> {
@@ -230,7 +230,7 @@ impl Subscriber for Logger {
 
 #[cfg(test)]
 mod tests {
-    use super::captured::{logged, steady};
+    use super::captured::{logged, normalize};
     use super::*;
 
     #[test]
@@ -241,7 +241,7 @@ mod tests {
             tracing::warn!("plain");
             tracing::error!(target: FATAL, index = -1, ratio = 0.5, "the end");
         });
-        let lines: Vec<_> = lines.iter().map(|line| steady(line)).collect();
+        let lines: Vec<_> = lines.iter().map(|line| normalize(line)).collect();
         assert_eq!(
             lines,
             [
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn console_lines_are_for_people() {
+    fn console_format_is_tab_separated() {
         let config = LogConfig {
             console: true,
             ..LogConfig::default()
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn the_level_cuts_and_libraries_are_heard_only_when_something_is_wrong() {
+    fn level_filters_events_and_dependencies_log_only_warnings_and_errors() {
         let at = |level| {
             let lines = logged(
                 &LogConfig {

@@ -28,21 +28,21 @@ use super::whole_lines::WholeLines;
 /// Of a first file; later ones have the mode of the one before.
 const FILE_MODE: u32 = 0o600;
 const TIME_FORMAT: &str = "%Y-%m-%dT%H-%M-%S%.3f";
-const COMPRESSED: &str = ".gz";
+const GZIP_SUFFIX: &str = ".gz";
 
 /// The current file.
 pub(super) struct RotatingFile {
-    place: Place,
+    files: LogFileSet,
     file: WholeLines<File>,
     /// How long the file is.
     bytes: u64,
     /// Wakes the thread that looks after the old files, which ends with this.
-    tidier: SyncSender<()>,
+    cleanup_trigger: SyncSender<()>,
 }
 
 /// What both threads know.
 #[derive(Clone)]
-struct Place {
+struct LogFileSet {
     path: PathBuf,
     rotation: Rotation,
 }
@@ -50,7 +50,7 @@ struct Place {
 impl RotatingFile {
     /// Goes on with the file at `path`, or makes it.
     pub(super) fn open(path: &Path, rotation: Rotation) -> io::Result<Self> {
-        let place = Place {
+        let files = LogFileSet {
             path: path.to_owned(),
             rotation,
         };
@@ -64,29 +64,29 @@ impl RotatingFile {
             .open(path)?;
         let bytes = file.metadata()?.len();
         // One waiting call is enough: the thread looks at everything each time.
-        let (tidier, calls) = sync_channel(1);
-        let tidied = place.clone();
+        let (cleanup_trigger, triggers) = sync_channel(1);
+        let cleanup_files = files.clone();
         std::thread::Builder::new()
             .name("log-files".to_owned())
             .spawn(move || {
-                while calls.recv().is_ok() {
+                while triggers.recv().is_ok() {
                     // Where would one say so? The next call tries again.
-                    let _ = tidied.tidy(&tidied.now());
+                    let _ = cleanup_files.clean_up(&cleanup_files.now());
                 }
             })?;
-        let _first_look = tidier.try_send(());
+        let _initial_cleanup = cleanup_trigger.try_send(());
         Ok(Self {
-            place,
+            files,
             file: WholeLines::new(file),
             bytes,
-            tidier,
+            cleanup_trigger,
         })
     }
 
     /// Appends a line, to a new file if it would not fit.
     pub(super) fn write(&mut self, line: &[u8]) -> io::Result<()> {
         let bytes = line.len() as u64;
-        if self.bytes > 0 && self.bytes + bytes > self.place.rotation.bytes_max {
+        if self.bytes > 0 && self.bytes + bytes > self.files.rotation.bytes_max {
             // If that fails there is still the old file.
             let _ = self.rotate();
         }
@@ -97,22 +97,22 @@ impl RotatingFile {
 
     fn rotate(&mut self) -> io::Result<()> {
         let old = self.file.writer.metadata()?;
-        let kept = self.place.free_name(self.place.now())?;
-        match fs::rename(&self.place.path, &kept) {
+        let rotated = self.files.unused_rotated_path(self.files.now())?;
+        match fs::rename(&self.files.path, &rotated) {
             // Another process has moved it away.
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             renamed => renamed?,
         }
-        match create_like(&self.place.path, &old) {
+        match create_like(&self.files.path, &old) {
             Ok(file) => self.file = WholeLines::new(file),
             Err(error) => {
-                let _ = fs::rename(&kept, &self.place.path);
+                let _ = fs::rename(&rotated, &self.files.path);
                 return Err(error);
             }
         }
         self.bytes = 0;
         // If a call waits already, it has not looked yet.
-        let _ = self.tidier.try_send(());
+        let _ = self.cleanup_trigger.try_send(());
         Ok(())
     }
 }
@@ -132,13 +132,13 @@ fn create_like(path: &Path, other: &Metadata) -> io::Result<File> {
 
 /// A file that was full.
 #[derive(Debug)]
-struct Kept {
+struct RotatedFile {
     time: DateTime,
     path: PathBuf,
     is_compressed: bool,
 }
 
-impl Place {
+impl LogFileSet {
     fn now(&self) -> ZonedDateTime {
         let now = ZonedDateTime::now();
         if self.rotation.local_time {
@@ -156,17 +156,17 @@ impl Place {
     }
 
     /// What stands before and after the time in the name of a kept file.
-    fn around_time(&self) -> (String, String) {
+    fn name_affixes(&self) -> (String, String) {
         let name = self.path.file_name().unwrap_or_default().to_string_lossy();
         let dot = name.rfind('.').unwrap_or(name.len());
         (format!("{}-", &name[..dot]), name[dot..].to_owned())
     }
 
     /// A name for the current file from now on; never that of another file.
-    fn free_name(&self, mut time: ZonedDateTime) -> io::Result<PathBuf> {
-        let (before, after) = self.around_time();
+    fn unused_rotated_path(&self, mut time: ZonedDateTime) -> io::Result<PathBuf> {
+        let (prefix, suffix) = self.name_affixes();
         loop {
-            let name = format!("{before}{}{after}", time.strftime(TIME_FORMAT));
+            let name = format!("{prefix}{}{suffix}", time.strftime(TIME_FORMAT));
             let path = self.directory().join(name);
             if !path.try_exists()? {
                 return Ok(path);
@@ -178,39 +178,39 @@ impl Place {
     }
 
     /// The kept files, newest first.
-    fn kept(&self) -> io::Result<Vec<Kept>> {
-        let (before, after) = self.around_time();
-        let mut kept = Vec::new();
+    fn rotated_files(&self) -> io::Result<Vec<RotatedFile>> {
+        let (prefix, suffix) = self.name_affixes();
+        let mut rotated = Vec::new();
         for entry in fs::read_dir(self.directory())? {
             let entry = entry?;
             let name = entry.file_name();
-            let Some(rest) = name.to_str().and_then(|name| name.strip_prefix(&before)) else {
+            let Some(rest) = name.to_str().and_then(|name| name.strip_prefix(&prefix)) else {
                 continue;
             };
-            let (rest, is_compressed) = match rest.strip_suffix(COMPRESSED) {
+            let (rest, is_compressed) = match rest.strip_suffix(GZIP_SUFFIX) {
                 Some(rest) => (rest, true),
                 None => (rest, false),
             };
             let time = rest
-                .strip_suffix(after.as_str())
+                .strip_suffix(suffix.as_str())
                 .and_then(|time| DateTime::strptime(TIME_FORMAT, time).ok());
             if let Some(time) = time
                 && entry.file_type()?.is_file()
             {
-                kept.push(Kept {
+                rotated.push(RotatedFile {
                     time,
                     path: entry.path(),
                     is_compressed,
                 });
             }
         }
-        kept.sort_by_key(|kept| std::cmp::Reverse(kept.time));
-        Ok(kept)
+        rotated.sort_by_key(|rotated| std::cmp::Reverse(rotated.time));
+        Ok(rotated)
     }
 
     /// Removes what is too old or too many, and compresses the rest if that is asked for. Goes on after a failure and
     /// gives the first one.
-    fn tidy(&self, now: &ZonedDateTime) -> io::Result<()> {
+    fn clean_up(&self, now: &ZonedDateTime) -> io::Result<()> {
         let Rotation {
             age_days_max,
             backups_max,
@@ -229,15 +229,15 @@ impl Place {
             .and_then(Result::ok);
         let mut result = Ok(());
         let mut times = BTreeSet::new();
-        for kept in self.kept()? {
+        for rotated in self.rotated_files()? {
             // One that is being compressed is there twice.
-            times.insert(kept.time);
-            let is_one_too_many = backups_max > 0 && times.len() > backups_max;
-            let is_too_old = oldest.is_some_and(|oldest| kept.time < oldest);
-            let done = if is_one_too_many || is_too_old {
-                fs::remove_file(&kept.path)
-            } else if compress && !kept.is_compressed {
-                compress_file(&kept.path)
+            times.insert(rotated.time);
+            let is_over_limit = backups_max > 0 && times.len() > backups_max;
+            let is_too_old = oldest.is_some_and(|oldest| rotated.time < oldest);
+            let done = if is_over_limit || is_too_old {
+                fs::remove_file(&rotated.path)
+            } else if compress && !rotated.is_compressed {
+                compress_file(&rotated.path)
             } else {
                 Ok(())
             };
@@ -250,7 +250,7 @@ impl Place {
 /// Puts a compressed file in the place of one. What an attempt before has left of it is overwritten.
 fn compress_file(path: &Path) -> io::Result<()> {
     let mut target = path.as_os_str().to_owned();
-    target.push(COMPRESSED);
+    target.push(GZIP_SUFFIX);
     let mut source = File::open(path)?;
     let compressed = create_like(Path::new(&target), &source.metadata()?).and_then(|file| {
         let mut encoder = GzEncoder::new(file, Compression::default());
@@ -304,10 +304,10 @@ mod tests {
         for line in lines {
             file.write(line.as_bytes()).unwrap();
         }
-        let place = file.place.clone();
-        let mut kept = place.kept().unwrap();
-        kept.reverse();
-        let mut texts: Vec<_> = kept.iter().map(|kept| text(&kept.path)).collect();
+        let files = file.files.clone();
+        let mut rotated = files.rotated_files().unwrap();
+        rotated.reverse();
+        let mut texts: Vec<_> = rotated.iter().map(|rotated| text(&rotated.path)).collect();
         texts.push(text(&path));
         assert_eq!(
             texts,
@@ -322,21 +322,21 @@ mod tests {
         // What a process before has written counts.
         let mut file = RotatingFile::open(&path, ROTATION).unwrap();
         file.write(b"12345678\n").unwrap();
-        assert_eq!(place.kept().unwrap().len(), 4);
+        assert_eq!(files.rotated_files().unwrap().len(), 4);
         assert_eq!(text(&path), "12345678\n");
     }
 
     #[test]
-    fn lines_go_on_into_the_old_file_when_there_can_be_no_new_one() {
+    fn failed_rotation_keeps_appending_to_the_old_file() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("gone/log");
         let mut file = RotatingFile::open(&path, ROTATION).unwrap();
         file.write(b"12345678\n").unwrap();
-        let aside = directory.path().join("aside");
-        fs::rename(directory.path().join("gone"), &aside).unwrap();
+        let moved = directory.path().join("aside");
+        fs::rename(directory.path().join("gone"), &moved).unwrap();
         file.write(b"12345678\n").unwrap();
-        assert_eq!(text(&aside.join("log")), "12345678\n12345678\n");
-        fs::rename(&aside, directory.path().join("gone")).unwrap();
+        assert_eq!(text(&moved.join("log")), "12345678\n12345678\n");
+        fs::rename(&moved, directory.path().join("gone")).unwrap();
         file.write(b"1\n").unwrap();
         assert_eq!(text(&path), "1\n");
         // Without its name, as after a logrotate of the system.
@@ -346,7 +346,7 @@ mod tests {
     }
 
     /// A directory with a current file, three kept ones and two that only look so.
-    fn kept_files(rotation: Rotation) -> (tempfile::TempDir, Place) {
+    fn directory_with_rotated_files(rotation: Rotation) -> (tempfile::TempDir, LogFileSet) {
         let directory = tempfile::tempdir().unwrap();
         for name in [
             "etcd.log",
@@ -358,11 +358,11 @@ mod tests {
         ] {
             fs::write(directory.path().join(name), name).unwrap();
         }
-        let place = Place {
+        let files = LogFileSet {
             path: directory.path().join("etcd.log"),
             rotation,
         };
-        (directory, place)
+        (directory, files)
     }
 
     fn noon() -> ZonedDateTime {
@@ -370,32 +370,32 @@ mod tests {
     }
 
     #[test]
-    fn a_name_carries_the_time_and_is_never_that_of_another_file() {
-        let (directory, place) = kept_files(ROTATION);
+    fn rotated_names_are_timestamped_and_unique() {
+        let (directory, files) = directory_with_rotated_files(ROTATION);
         let taken: ZonedDateTime = "2026-11-21T01:02:03.0045+00:00[UTC]".parse().unwrap();
         assert_eq!(
-            place.free_name(taken).unwrap(),
+            files.unused_rotated_path(taken).unwrap(),
             directory.path().join("etcd-2026-11-21T01-02-03.005.log")
         );
         for (path, want) in [("a/etcd", ("etcd-", "")), ("a/.log", ("-", ".log"))] {
-            let place = Place {
+            let files = LogFileSet {
                 path: path.into(),
-                ..place.clone()
+                ..files.clone()
             };
-            assert_eq!(place.around_time(), (want.0.to_owned(), want.1.to_owned()));
+            assert_eq!(files.name_affixes(), (want.0.to_owned(), want.1.to_owned()));
         }
     }
 
     #[test]
-    fn nothing_is_removed_unless_that_is_asked_for() {
-        let (directory, place) = kept_files(ROTATION);
-        let before = names(directory.path());
-        place.tidy(&noon()).unwrap();
-        assert_eq!(names(directory.path()), before);
+    fn cleanup_without_limits_removes_nothing() {
+        let (directory, files) = directory_with_rotated_files(ROTATION);
+        let initial = names(directory.path());
+        files.clean_up(&noon()).unwrap();
+        assert_eq!(names(directory.path()), initial);
     }
 
     #[test]
-    fn too_many_files_lose_the_oldest_and_old_files_go_by_their_names() {
+    fn cleanup_removes_the_oldest_files_by_count_or_age() {
         let by_number = Rotation {
             backups_max: 2,
             ..ROTATION
@@ -405,17 +405,17 @@ mod tests {
             ..ROTATION
         };
         for rotation in [by_number, by_age] {
-            let (directory, place) = kept_files(rotation);
+            let (directory, files) = directory_with_rotated_files(rotation);
             let mut want = names(directory.path());
             want.retain(|name| name != "etcd-2026-11-20T01-02-03.004.log.gz");
-            place.tidy(&noon()).unwrap();
+            files.clean_up(&noon()).unwrap();
             assert_eq!(names(directory.path()), want, "{rotation:?}");
         }
     }
 
     #[test]
-    fn kept_files_are_compressed_and_half_a_compressed_one_is_made_anew() {
-        let (directory, place) = kept_files(Rotation {
+    fn cleanup_compresses_files_and_overwrites_partial_archives() {
+        let (directory, files) = directory_with_rotated_files(Rotation {
             compress: true,
             backups_max: 3,
             ..ROTATION
@@ -423,11 +423,11 @@ mod tests {
         let name = "etcd-2026-11-22T01-02-03.004.log";
         let compressed = directory.path().join(format!("{name}.gz"));
         fs::write(&compressed, "half").unwrap();
-        place.tidy(&noon()).unwrap();
-        let kept = place.kept().unwrap();
+        files.clean_up(&noon()).unwrap();
+        let rotated = files.rotated_files().unwrap();
         assert!(
-            kept.len() == 3 && kept.iter().all(|kept| kept.is_compressed),
-            "{kept:?}"
+            rotated.len() == 3 && rotated.iter().all(|rotated| rotated.is_compressed),
+            "{rotated:?}"
         );
         let mut decoded = String::new();
         flate2::read::GzDecoder::new(File::open(compressed).unwrap())

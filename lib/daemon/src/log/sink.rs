@@ -11,7 +11,7 @@ use super::line::Line;
 use super::rotation::RotatingFile;
 use super::whole_lines::WholeLines;
 use super::{LogOutput, Rotation};
-use crate::pages::query;
+use crate::http_endpoints::query;
 
 /// One open output.
 pub(super) enum Sink {
@@ -96,7 +96,7 @@ fn path_of(name: &Path) -> io::Result<PathBuf> {
     };
     let without_host = url.strip_prefix("//localhost").or(url.strip_prefix("//"));
     // Unlike in a query, a plus sign in a path is literal.
-    let path = query::decoded(&without_host.unwrap_or(url).replace('+', "%2B"));
+    let path = query::form_decode(&without_host.unwrap_or(url).replace('+', "%2B"));
     let path = path.filter(|path| path.starts_with('/')).map(PathBuf::from);
     let advice = "a file URL must look like file:///var/log/etcd.log";
     path.ok_or_else(|| io::Error::new(ErrorKind::InvalidInput, advice))

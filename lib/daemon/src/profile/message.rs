@@ -27,7 +27,7 @@ pub(super) struct Function {
 
 /// When samples were taken.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Span {
+pub(super) struct ProfileTiming {
     pub(super) since_epoch: Duration,
     pub(super) duration: Duration,
     /// The processor time that one sample stands for.
@@ -35,11 +35,11 @@ pub(super) struct Span {
 }
 
 /// The message of these samples: the number of samples and the time that they stand for, each with its thread.
-pub(super) fn profile(samples: &[Sample], span: &Span) -> Profile {
-    let mut texts = Texts::default();
+pub(super) fn profile(samples: &[Sample], timing: &ProfileTiming) -> Profile {
+    let mut strings = StringTable::default();
     let sample_type = vec![
-        texts.value_type("samples", "count"),
-        texts.value_type("cpu", "nanoseconds"),
+        strings.value_type("samples", "count"),
+        strings.value_type("cpu", "nanoseconds"),
     ];
     let mut profile = Profile {
         period_type: sample_type.last().cloned(),
@@ -47,25 +47,30 @@ pub(super) fn profile(samples: &[Sample], span: &Span) -> Profile {
         // Names are resolved already, says this one.
         mapping: vec![Mapping {
             id: 1,
-            file: texts.number("quorate"),
+            file: strings.intern("quorate"),
             has_functions: true,
             has_filenames: true,
             has_line_numbers: true,
             has_inline_frames: true,
         }],
-        time_nanos: nanoseconds(span.since_epoch),
-        duration_nanos: nanoseconds(span.duration),
-        period: nanoseconds(span.period),
+        time_nanos: nanoseconds(timing.since_epoch),
+        duration_nanos: nanoseconds(timing.duration),
+        period: nanoseconds(timing.period),
         ..Profile::default()
     };
-    let thread = texts.number("thread");
+    let thread = strings.intern("thread");
     let (mut functions, mut locations) = (BTreeMap::new(), BTreeMap::new());
     for sample in samples {
         let ids = sample.frames.iter().map(|frame| {
             let next = locations.len() as u64 + 1;
             *locations.entry(frame).or_insert_with(|| {
                 let line = frame.iter().map(|function| {
-                    line(&mut profile.function, &mut functions, &mut texts, function)
+                    line(
+                        &mut profile.function,
+                        &mut functions,
+                        &mut strings,
+                        function,
+                    )
                 });
                 profile.location.push(Location {
                     id: next,
@@ -76,33 +81,33 @@ pub(super) fn profile(samples: &[Sample], span: &Span) -> Profile {
             })
         });
         let location_id = ids.collect();
-        profile.sample.push(CountedStack {
+        profile.sample.push(ProtoSample {
             location_id,
             value: vec![sample.count, sample.count * profile.period],
             label: vec![Label {
                 key: thread,
-                text: texts.number(&sample.thread),
+                text: strings.intern(&sample.thread),
             }],
         });
     }
-    profile.string_table = texts.texts;
+    profile.string_table = strings.strings;
     profile
 }
 
 fn line<'a>(
-    named: &mut Vec<NamedFunction>,
+    named: &mut Vec<ProtoFunction>,
     known: &mut BTreeMap<(&'a str, &'a str), u64>,
-    texts: &mut Texts,
+    strings: &mut StringTable,
     function: &'a Function,
 ) -> Line {
     let next = known.len() as u64 + 1;
     let key = (function.system_name.as_str(), function.file.as_str());
     let function_id = *known.entry(key).or_insert_with(|| {
-        named.push(NamedFunction {
+        named.push(ProtoFunction {
             id: next,
-            name: texts.number(&function.name),
-            system_name: texts.number(&function.system_name),
-            filename: texts.number(&function.file),
+            name: strings.intern(&function.name),
+            system_name: strings.intern(&function.system_name),
+            filename: strings.intern(&function.file),
         });
         next
     });
@@ -117,35 +122,35 @@ fn nanoseconds(duration: Duration) -> i64 {
 }
 
 /// Every text once; the first one is empty.
-struct Texts {
-    texts: Vec<String>,
-    numbers: BTreeMap<String, i64>,
+struct StringTable {
+    strings: Vec<String>,
+    indexes: BTreeMap<String, i64>,
 }
 
-impl Default for Texts {
+impl Default for StringTable {
     fn default() -> Self {
         Self {
-            texts: vec![String::new()],
-            numbers: BTreeMap::from([(String::new(), 0)]),
+            strings: vec![String::new()],
+            indexes: BTreeMap::from([(String::new(), 0)]),
         }
     }
 }
 
-impl Texts {
-    fn number(&mut self, text: &str) -> i64 {
-        if let Some(&number) = self.numbers.get(text) {
+impl StringTable {
+    fn intern(&mut self, text: &str) -> i64 {
+        if let Some(&number) = self.indexes.get(text) {
             return number;
         }
-        let number = self.texts.len() as i64;
-        self.texts.push(text.to_owned());
-        self.numbers.insert(text.to_owned(), number);
+        let number = self.strings.len() as i64;
+        self.strings.push(text.to_owned());
+        self.indexes.insert(text.to_owned(), number);
         number
     }
 
     fn value_type(&mut self, kind: &str, unit: &str) -> ValueType {
         ValueType {
-            kind: self.number(kind),
-            unit: self.number(unit),
+            kind: self.intern(kind),
+            unit: self.intern(unit),
         }
     }
 }
@@ -155,13 +160,13 @@ pub(super) struct Profile {
     #[prost(message, repeated, tag = "1")]
     sample_type: Vec<ValueType>,
     #[prost(message, repeated, tag = "2")]
-    sample: Vec<CountedStack>,
+    sample: Vec<ProtoSample>,
     #[prost(message, repeated, tag = "3")]
     mapping: Vec<Mapping>,
     #[prost(message, repeated, tag = "4")]
     location: Vec<Location>,
     #[prost(message, repeated, tag = "5")]
-    function: Vec<NamedFunction>,
+    function: Vec<ProtoFunction>,
     #[prost(string, repeated, tag = "6")]
     string_table: Vec<String>,
     #[prost(int64, tag = "9")]
@@ -183,7 +188,7 @@ struct ValueType {
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-struct CountedStack {
+struct ProtoSample {
     #[prost(uint64, repeated, tag = "1")]
     location_id: Vec<u64>,
     #[prost(int64, repeated, tag = "2")]
@@ -235,7 +240,7 @@ struct Line {
 }
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]
-struct NamedFunction {
+struct ProtoFunction {
     #[prost(uint64, tag = "1")]
     id: u64,
     #[prost(int64, tag = "2")]
@@ -260,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn functions_and_places_are_there_once_and_stacks_name_them() {
+    fn functions_and_locations_are_deduplicated() {
         let (outer, inner) = (
             vec![function("f", 1)],
             vec![function("g", 2), function("f", 9)],
@@ -275,12 +280,12 @@ mod tests {
             sample(&[&outer], 1),
             sample(&[], 2),
         ];
-        let span = Span {
+        let timing = ProfileTiming {
             since_epoch: Duration::from_secs(5),
             duration: Duration::from_secs(2),
             period: Duration::from_millis(10),
         };
-        let profile = profile(&samples, &span);
+        let profile = profile(&samples, &timing);
         let text = |number: i64| profile.string_table[number as usize].as_str();
         let kinds = profile
             .sample_type

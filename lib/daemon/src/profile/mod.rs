@@ -21,16 +21,16 @@ use pprof::{Frames, ProfilerGuardBuilder};
 use prost::Message as _;
 use tokio::sync::oneshot;
 
-use self::message::{Function, Sample, Span};
+use self::message::{Function, ProfileTiming, Sample};
 
 /// As Go's profiler.
 const SAMPLES_PER_SECOND: i32 = 100;
 
 /// Code in which a stack cannot be read for sure: what is no library with a table for it, and the reader itself.
-const UNREADABLE: [&str; 3] = ["vdso", "libgcc", "ld-linux"];
+const UNWIND_BLOCKLIST: [&str; 3] = ["vdso", "libgcc", "ld-linux"];
 
 /// Where stacks begin that are not the member's but those of taking a sample.
-const SAMPLER: [&str; 4] = [
+const SAMPLER_FRAME_PREFIXES: [&str; 4] = [
     "backtrace::",
     "pprof::",
     "__restore_rt",
@@ -60,17 +60,17 @@ impl From<pprof::Error> for ProfileError {
 /// What the processors are used for from now on, for so long: what `go tool pprof` reads. Ends early when it is
 /// dropped.
 pub async fn cpu(duration: Duration) -> Result<Vec<u8>, ProfileError> {
-    let (answer, answered) = oneshot::channel();
-    let (asking, stop) = channel();
+    let (result_tx, result_rx) = oneshot::channel();
+    let (stop_tx, stop) = channel();
     std::thread::Builder::new()
         .name("profile".to_owned())
         .spawn(move || {
             // The caller may have gone.
-            let _ = answer.send(sample(duration, &stop));
+            let _ = result_tx.send(sample(duration, &stop));
         })
         .map_err(|error| ProfileError::Failed(error.to_string()))?;
-    let result = answered.await;
-    drop::<std::sync::mpsc::Sender<()>>(asking);
+    let result = result_rx.await;
+    drop::<std::sync::mpsc::Sender<()>>(stop_tx);
     result
         .map_err(|_| ProfileError::Failed("the profiler thread exited unexpectedly".to_owned()))?
 }
@@ -78,7 +78,7 @@ pub async fn cpu(duration: Duration) -> Result<Vec<u8>, ProfileError> {
 fn sample(duration: Duration, stop: &Receiver<()>) -> Result<Vec<u8>, ProfileError> {
     let guard = ProfilerGuardBuilder::default()
         .frequency(SAMPLES_PER_SECOND)
-        .blocklist(&UNREADABLE)
+        .blocklist(&UNWIND_BLOCKLIST)
         .build()?;
     if stop.recv_timeout(duration) == Err(RecvTimeoutError::Disconnected) {
         return Err(ProfileError::Failed(
@@ -92,7 +92,7 @@ fn sample(duration: Duration, stop: &Receiver<()>) -> Result<Vec<u8>, ProfileErr
         .map(|(frames, &count)| stack(frames, count as i64))
         .collect();
     drop(guard);
-    let span = Span {
+    let timing = ProfileTiming {
         since_epoch: report
             .timing
             .start_time
@@ -101,7 +101,7 @@ fn sample(duration: Duration, stop: &Receiver<()>) -> Result<Vec<u8>, ProfileErr
         duration: report.timing.duration,
         period: Duration::from_secs(1) / SAMPLES_PER_SECOND.unsigned_abs(),
     };
-    let encoded = message::profile(&samples, &span).encode_to_vec();
+    let encoded = message::profile(&samples, &timing).encode_to_vec();
     let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
     encoder
         .write_all(&encoded)
@@ -120,25 +120,29 @@ fn stack(frames: &Frames, count: i64) -> Sample {
         functions.collect::<Vec<_>>()
     });
     Sample {
-        frames: without_sampler(all.collect()),
+        frames: strip_sampler_frames(all.collect()),
         thread: frames.thread_name_or_id(),
         count,
     }
 }
 
 /// The frames, innermost first, from the member's own on.
-fn without_sampler(mut frames: Vec<Vec<Function>>) -> Vec<Vec<Function>> {
+fn strip_sampler_frames(mut frames: Vec<Vec<Function>>) -> Vec<Vec<Function>> {
     let is_sampler = |functions: &Vec<Function>| {
         let mut names = functions
             .iter()
             .map(|function| function.name.trim_start_matches('<'));
-        names.any(|name| SAMPLER.iter().any(|prefix| name.starts_with(prefix)))
+        names.any(|name| {
+            SAMPLER_FRAME_PREFIXES
+                .iter()
+                .any(|prefix| name.starts_with(prefix))
+        })
     };
-    let own = frames
+    let sampler_frames = frames
         .iter()
         .take_while(|functions| is_sampler(functions))
         .count();
-    frames.drain(..own);
+    frames.drain(..sampler_frames);
     frames
 }
 
@@ -156,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn the_frames_of_taking_a_sample_are_no_part_of_it() {
+    fn sampler_frames_are_stripped() {
         let names = [
             "backtrace::trace",
             "<pprof::Trace as T>::trace",
@@ -164,8 +168,8 @@ mod tests {
             "member::work",
             "backtrace::user",
         ];
-        let left = without_sampler(names.map(frame).to_vec());
+        let left = strip_sampler_frames(names.map(frame).to_vec());
         assert_eq!(left, [frame("member::work"), frame("backtrace::user")]);
-        assert!(without_sampler(vec![frame("pprof::a")]).is_empty());
+        assert!(strip_sampler_frames(vec![frame("pprof::a")]).is_empty());
     }
 }

@@ -1,11 +1,11 @@
 //! Scripts that complete commands and flags in a shell, made from the tree of commands.
 
-use super::{Command, Program};
+use super::{CliSpec, Command};
 
 /// The shells that there are scripts for.
 pub const SHELLS: &[&str] = &["bash", "zsh", "fish", "powershell"];
 
-impl<R> Program<R> {
+impl<R> CliSpec<R> {
     /// The script for one of [`SHELLS`].
     pub fn completion(&'static self, shell: &str) -> String {
         let name = self.root.name;
@@ -21,8 +21,11 @@ impl<R> Program<R> {
     }
 
     /// The words that may follow a command: its commands, or its flags.
-    fn words(&self, command: &Command<R>) -> String {
-        let commands = command.commands.iter().map(|inner| inner.name.to_owned());
+    fn candidates(&self, command: &Command<R>) -> String {
+        let commands = command
+            .subcommands
+            .iter()
+            .map(|subcommand| subcommand.name.to_owned());
         let flags = command.flags.iter().chain(self.global);
         let flags = flags.map(|flag| format!("--{}", flag.name));
         let all: Vec<String> = commands.chain(flags).chain(["--help".to_owned()]).collect();
@@ -34,9 +37,9 @@ impl<R> Program<R> {
         let mut found = vec![(String::new(), &self.root)];
         let mut next = 0;
         while let Some((path, command)) = found.get(next).cloned() {
-            found.extend(command.commands.iter().map(|inner| {
-                let path = format!("{path} {}", inner.name);
-                (path.trim_start().to_owned(), inner)
+            found.extend(command.subcommands.iter().map(|subcommand| {
+                let path = format!("{path} {}", subcommand.name);
+                (path.trim_start().to_owned(), subcommand)
             }));
             next += 1;
         }
@@ -49,7 +52,10 @@ impl<R> Program<R> {
             .all_commands()
             .iter()
             .map(|(path, command)| {
-                format!("        {path:?}) words={:?} ;;\n", self.words(command))
+                format!(
+                    "        {path:?}) words={:?} ;;\n",
+                    self.candidates(command)
+                )
             })
             .collect();
         format!(
@@ -84,10 +90,10 @@ complete -F _{name} {name}
                     .collect();
                 seen.join("; and ")
             };
-            for inner in command.commands {
+            for subcommand in command.subcommands {
                 text += &format!(
                     "complete -c {name} -f -n '{condition}' -a {} -d '{}'\n",
-                    inner.name, inner.about
+                    subcommand.name, subcommand.about
                 );
             }
             for flag in command.flags {
@@ -105,7 +111,9 @@ complete -F _{name} {name}
         let cases: String = self
             .all_commands()
             .iter()
-            .map(|(path, command)| format!("        '{path}' {{ '{}' }}\n", self.words(command)))
+            .map(|(path, command)| {
+                format!("        '{path}' {{ '{}' }}\n", self.candidates(command))
+            })
             .collect();
         format!(
             r#"# powershell completion for {name}

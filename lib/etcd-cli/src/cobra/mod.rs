@@ -10,13 +10,14 @@
 //! What there is stands in a tree of [`Command`]s; nothing here knows what a command does.
 
 pub mod completion;
-pub mod mistakes;
+pub mod error_messages;
 mod parse;
 mod usage;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+pub use crate::compat::cobra::*;
 use crate::go::duration;
 use crate::go::number::{parse_bool, parse_int, parse_uint};
 
@@ -84,7 +85,7 @@ impl Flag {
 
 /// Which arguments a command takes besides flags, as far as cobra looks at that.
 #[derive(Clone, Copy, Debug)]
-pub enum Take {
+pub enum PositionalArgs {
     /// Whatever comes.
     Any,
     /// One.
@@ -99,15 +100,15 @@ pub struct Command<R: 'static> {
     /// What calls it.
     name: &'static str,
     /// What its usage line says behind its name.
-    arguments: &'static str,
+    usage_suffix: &'static str,
     /// A line about it.
     about: &'static str,
     /// Its arguments.
-    take: Take,
+    positional: PositionalArgs,
     /// Its own flags.
     flags: &'static [Flag],
     /// What is in the group.
-    commands: &'static [Command<R>],
+    subcommands: &'static [Command<R>],
     /// What carries it out; none for a group.
     run: Option<R>,
 }
@@ -122,41 +123,43 @@ impl<R: Copy> Command<R> {
     ) -> Self {
         Self {
             name,
-            arguments,
+            usage_suffix: arguments,
             about,
-            take: Take::Any,
+            positional: PositionalArgs::Any,
             flags: &[],
-            commands: &[],
+            subcommands: &[],
             run: Some(run),
         }
     }
 
     /// The same with these flags.
-    pub const fn with(mut self, flags: &'static [Flag]) -> Self {
+    pub const fn with_flags(mut self, flags: &'static [Flag]) -> Self {
         self.flags = flags;
         self
     }
 
     /// The same for these arguments alone.
-    pub const fn taking(mut self, take: Take) -> Self {
-        self.take = take;
+    pub const fn with_positional(mut self, positional: PositionalArgs) -> Self {
+        self.positional = positional;
         self
     }
 
     /// Whether a group has a command of that name.
-    pub fn has(&self, name: &str) -> bool {
-        self.commands.iter().any(|inner| inner.name == name)
+    pub fn has_subcommand(&self, name: &str) -> bool {
+        self.subcommands
+            .iter()
+            .any(|subcommand| subcommand.name == name)
     }
 
     /// A group of commands.
     pub const fn group(name: &'static str, about: &'static str, commands: &'static [Self]) -> Self {
         Self {
             name,
-            arguments: "",
+            usage_suffix: "",
             about,
-            take: Take::Any,
+            positional: PositionalArgs::Any,
             flags: &[],
-            commands,
+            subcommands: commands,
             run: None,
         }
     }
@@ -164,7 +167,7 @@ impl<R: Copy> Command<R> {
 
 /// All that a command line can say.
 #[derive(Debug)]
-pub struct Program<R: 'static> {
+pub struct CliSpec<R: 'static> {
     /// The program itself.
     pub root: Command<R>,
     /// Flags of every command.
@@ -203,7 +206,7 @@ pub struct Arguments {
     pub positional: Vec<String>,
 }
 
-const CHECKED: &str = "the text was checked";
+const VALIDATED: &str = "the text was checked";
 
 impl Arguments {
     /// The value as it was written.
@@ -213,7 +216,7 @@ impl Arguments {
 
     /// A flag of [`Kind::Bool`].
     pub fn is_set(&self, flag: &str) -> bool {
-        parse_bool(self.text(flag)).expect(CHECKED)
+        parse_bool(self.text(flag)).expect(VALIDATED)
     }
 
     /// A flag of [`Kind::List`], without what is empty.
@@ -224,17 +227,17 @@ impl Arguments {
 
     /// A flag of [`Kind::Int`].
     pub fn int(&self, flag: &str) -> i64 {
-        parse_int(self.text(flag), 0).expect(CHECKED)
+        parse_int(self.text(flag), 0).expect(VALIDATED)
     }
 
     /// A flag of [`Kind::Uint`] or [`Kind::Uint32`].
     pub fn uint(&self, flag: &str) -> u64 {
-        parse_uint(self.text(flag), 0).expect(CHECKED)
+        parse_uint(self.text(flag), 0).expect(VALIDATED)
     }
 
     /// A flag of [`Kind::Duration`]; no time at all if it was negative.
-    pub fn wait(&self, flag: &str) -> Duration {
-        duration::parse_wait(self.text(flag)).expect(CHECKED)
+    pub fn duration(&self, flag: &str) -> Duration {
+        duration::parse_saturating(self.text(flag)).expect(VALIDATED)
     }
 }
 

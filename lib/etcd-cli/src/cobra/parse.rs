@@ -1,42 +1,42 @@
 //! From words to a command and its arguments.
 
-use super::{Arguments, Command, Flag, Kind, Parsed, Program, Take, mistakes};
+use super::{Arguments, CliSpec, Command, Flag, Kind, Parsed, PositionalArgs, error_messages};
 use crate::go::number::{parse_bool, parse_int, parse_uint, parse_uint32};
-use crate::go::{Misread, duration};
+use crate::go::{GoParseError, duration};
 
 /// The switch that every command has.
 static HELP: Flag = Flag::new("help", Kind::Bool, "false", "").short('h');
 
-impl<R: Copy> Program<R> {
+impl<R: Copy> CliSpec<R> {
     /// Finds the command, and reads its flags and arguments.
     pub fn parse(&'static self, words: &[String]) -> Parsed<R> {
         let mut path = vec![&self.root];
         let mut words = words.to_vec();
         let mut wants_help = false;
-        while let Some(place) = self.first_free(path[path.len() - 1], &words) {
-            if path.len() == 1 && words[place] == HELP.name {
+        while let Some(index) = self.find_command_word(path[path.len() - 1], &words) {
+            if path.len() == 1 && words[index] == HELP.name {
                 wants_help = true;
-            } else if let Some(found) = self.find(path[path.len() - 1], &words[place]) {
+            } else if let Some(found) = self.find_subcommand(path[path.len() - 1], &words[index]) {
                 path.push(found);
             } else if path.len() == 1 && !wants_help {
                 return Parsed::Misused {
-                    message: mistakes::unknown_command(&words[place], self.root.name),
-                    usage: mistakes::see_help(self.root.name),
+                    message: error_messages::unknown_command(&words[index], self.root.name),
+                    usage: error_messages::see_help(self.root.name),
                 };
             } else {
                 break;
             }
-            words.remove(place);
+            words.remove(index);
         }
         let command = path[path.len() - 1];
         let usage = self.usage(&path);
-        let (arguments, asks_for_help) = match self.read(command, &words) {
+        let (arguments, has_help_flag) = match self.parse_flags(command, &words) {
             Ok(read) => read,
             Err(message) => return Parsed::Misused { message, usage },
         };
         let about = command.about;
         match command.run {
-            Some(run) if !wants_help && !asks_for_help => match check(&path, &arguments) {
+            Some(run) if !wants_help && !has_help_flag => match validate(&path, &arguments) {
                 Ok(()) => Parsed::Run(run, arguments),
                 Err(message) => Parsed::Misused { message, usage },
             },
@@ -50,48 +50,56 @@ impl<R: Copy> Program<R> {
 
     /// Where the first word is that may name a command. The flags behind it are not known yet: a word behind a flag
     /// that is no switch so far is taken for that flag's value.
-    fn first_free(&self, command: &Command<R>, words: &[String]) -> Option<usize> {
-        let is_switch = |wanted: &dyn Fn(&Flag) -> bool| {
-            let mut switches = self.flags(command).filter(|flag| flag.kind == Kind::Bool);
-            wanted(&HELP) || switches.any(wanted)
+    fn find_command_word(&self, command: &Command<R>, words: &[String]) -> Option<usize> {
+        let is_bool_flag = |wanted: &dyn Fn(&Flag) -> bool| {
+            let mut bool_flags = self.flags(command).filter(|flag| flag.kind == Kind::Bool);
+            wanted(&HELP) || bool_flags.any(wanted)
         };
-        let mut place = 0;
+        let mut index = 0;
         loop {
-            let word = words.get(place)?;
+            let word = words.get(index)?;
             let takes_next = match word.strip_prefix('-') {
                 None if word.is_empty() => false,
-                None => return Some(place),
+                None => return Some(index),
                 Some("-") => return None,
                 Some(flag) if flag.contains('=') => false,
                 Some(flag) => match flag.strip_prefix('-') {
-                    Some(name) => !is_switch(&|flag| flag.name == name),
+                    Some(name) => !is_bool_flag(&|flag| flag.name == name),
                     // More than one letter behind one dash are switches, or have their value with them.
                     None => {
                         let mut letters = flag.chars();
                         let letter = letters.next();
                         letter.is_some()
                             && letters.next().is_none()
-                            && !is_switch(&|flag| flag.short == letter)
+                            && !is_bool_flag(&|flag| flag.short == letter)
                     }
                 },
             };
-            place += if takes_next { 2 } else { 1 };
+            index += if takes_next { 2 } else { 1 };
         }
     }
 
     /// The command of that name, or the only one that begins so.
-    fn find(&self, group: &Command<R>, word: &str) -> Option<&'static Command<R>> {
-        let exact = group.commands.iter().find(|inner| inner.name == word);
+    fn find_subcommand(&self, group: &Command<R>, word: &str) -> Option<&'static Command<R>> {
+        let exact = group
+            .subcommands
+            .iter()
+            .find(|subcommand| subcommand.name == word);
         exact.or_else(|| {
-            let begins =
-                |inner: &&Command<R>| self.takes_beginnings && inner.name.starts_with(word);
-            let mut matching = group.commands.iter().filter(begins);
+            let has_prefix = |subcommand: &&Command<R>| {
+                self.takes_beginnings && subcommand.name.starts_with(word)
+            };
+            let mut matching = group.subcommands.iter().filter(has_prefix);
             matching.next().filter(|_| matching.next().is_none())
         })
     }
 
     /// Reads flags and arguments; whether help was asked for comes with them.
-    fn read(&self, command: &Command<R>, words: &[String]) -> Result<(Arguments, bool), String> {
+    fn parse_flags(
+        &self,
+        command: &Command<R>,
+        words: &[String],
+    ) -> Result<(Arguments, bool), String> {
         let mut arguments = Arguments::default();
         let defaults = self.flags(command);
         let defaults = defaults.map(|flag| (flag.name, flag.default.to_owned()));
@@ -110,17 +118,19 @@ impl<R: Copy> Program<R> {
                 };
                 let mut flags = self.flags(command).chain([&HELP]);
                 let flag = flags.find(|flag| flag.name == name);
-                let flag = flag.ok_or_else(|| mistakes::unknown_flag(name))?;
+                let flag = flag.ok_or_else(|| error_messages::unknown_flag(name))?;
                 let value = match (value, flag.kind) {
                     (Some(value), _) => value,
                     (None, Kind::Bool) => "true",
-                    (None, _) => words.next().ok_or_else(|| mistakes::missing_value(name))?,
+                    (None, _) => words
+                        .next()
+                        .ok_or_else(|| error_messages::missing_value(name))?,
                 };
                 if arguments.set(flag, value)? {
                     return Ok((arguments, true));
                 }
             } else if let Some(letters) = word.strip_prefix('-').filter(|rest| !rest.is_empty()) {
-                if self.read_letters(command, letters, &mut words, &mut arguments)? {
+                if self.parse_shorthands(command, letters, &mut words, &mut arguments)? {
                     return Ok((arguments, true));
                 }
             } else {
@@ -131,7 +141,7 @@ impl<R: Copy> Program<R> {
     }
 
     /// `-w json`, `-wjson`, `-w=json`, and switches before it; whether help was among them.
-    fn read_letters<'a>(
+    fn parse_shorthands<'a>(
         &self,
         command: &Command<R>,
         mut letters: &'a str,
@@ -141,15 +151,18 @@ impl<R: Copy> Program<R> {
         while let Some(letter) = letters.chars().next() {
             let mut flags = self.flags(command).chain([&HELP]);
             let flag = flags.find(|flag| flag.short == Some(letter));
-            let flag = flag.ok_or_else(|| mistakes::unknown_shorthand(letters))?;
-            let behind = &letters[letter.len_utf8()..];
-            let given = behind.strip_prefix('=').filter(|value| !value.is_empty());
-            let (value, rest) = match (given, flag.kind, behind) {
+            let flag = flag.ok_or_else(|| error_messages::unknown_shorthand(letters))?;
+            let remainder = &letters[letter.len_utf8()..];
+            let given = remainder
+                .strip_prefix('=')
+                .filter(|value| !value.is_empty());
+            let (value, rest) = match (given, flag.kind, remainder) {
                 (Some(value), _, _) => (value, ""),
-                (None, Kind::Bool, _) => ("true", behind),
+                (None, Kind::Bool, _) => ("true", remainder),
                 (None, _, "") => {
                     let next = words.next();
-                    let next = next.ok_or_else(|| mistakes::missing_value_of_shorthand(letter))?;
+                    let next =
+                        next.ok_or_else(|| error_messages::missing_value_of_shorthand(letter))?;
                     (next.as_str(), "")
                 }
                 (None, _, value) => (value, ""),
@@ -167,7 +180,7 @@ impl Arguments {
     /// Takes a value; whether it is help that was asked for by it.
     fn set(&mut self, flag: &'static Flag, value: &str) -> Result<bool, String> {
         check_value(flag.kind, value)
-            .map_err(|reason| mistakes::bad_value(value, flag.name, flag.short, reason))?;
+            .map_err(|reason| error_messages::bad_value(value, flag.name, flag.short, reason))?;
         if flag.name == HELP.name {
             return Ok(parse_bool(value) == Ok(true));
         }
@@ -183,33 +196,33 @@ impl Arguments {
     }
 }
 
-fn check_value(kind: Kind, value: &str) -> Result<(), Misread> {
+fn check_value(kind: Kind, value: &str) -> Result<(), GoParseError> {
     match kind {
         Kind::Text | Kind::List => Ok(()),
         Kind::Bool => parse_bool(value).map(drop),
         Kind::Int => parse_int(value, 0).map(drop),
         Kind::Uint => parse_uint(value, 0).map(drop),
         Kind::Uint32 => parse_uint32(value).map(drop),
-        Kind::Duration => duration::parse_wait(value).map(drop),
+        Kind::Duration => duration::parse_saturating(value).map(drop),
     }
 }
 
 /// What cobra checks before a command runs: the arguments, then the required flags.
-fn check<R>(path: &[&Command<R>], arguments: &Arguments) -> Result<(), String> {
+fn validate<R>(path: &[&Command<R>], arguments: &Arguments) -> Result<(), String> {
     let command = path[path.len() - 1];
     let given = &arguments.positional;
-    match &command.take {
-        Take::Any => {}
-        Take::One | Take::OneOf(_) if given.len() != 1 => {
-            return Err(mistakes::not_one_argument(given.len()));
+    match &command.positional {
+        PositionalArgs::Any => {}
+        PositionalArgs::One | PositionalArgs::OneOf(_) if given.len() != 1 => {
+            return Err(error_messages::not_one_argument(given.len()));
         }
-        Take::OneOf(allowed) if !allowed.contains(&given[0].as_str()) => {
-            return Err(mistakes::bad_argument(
+        PositionalArgs::OneOf(allowed) if !allowed.contains(&given[0].as_str()) => {
+            return Err(error_messages::bad_argument(
                 &given[0],
-                &super::usage::names(path),
+                &super::usage::command_path(path),
             ));
         }
-        Take::One | Take::OneOf(_) => {}
+        PositionalArgs::One | PositionalArgs::OneOf(_) => {}
     }
     let required = command.flags.iter().filter(|flag| flag.is_required);
     let missing: Vec<&str> = required
@@ -219,5 +232,5 @@ fn check<R>(path: &[&Command<R>], arguments: &Arguments) -> Result<(), String> {
     if missing.is_empty() {
         return Ok(());
     }
-    Err(mistakes::missing_flags(&missing))
+    Err(error_messages::missing_flags(&missing))
 }

@@ -1,14 +1,18 @@
 use std::time::Duration;
 
-use super::{Arguments, Command, Flag, Kind, Parsed, Program, Take};
+use super::{Arguments, CliSpec, Command, Flag, Kind, Parsed, PositionalArgs};
 
-const fn command(name: &'static str, take: Take, flags: &'static [Flag]) -> Command<&'static str> {
+const fn command(
+    name: &'static str,
+    positional: PositionalArgs,
+    flags: &'static [Flag],
+) -> Command<&'static str> {
     Command::new(name, " [flags]", "does things", name)
-        .taking(take)
-        .with(flags)
+        .with_positional(positional)
+        .with_flags(flags)
 }
 
-static PROGRAM: Program<&str> = Program {
+static CLI: CliSpec<&str> = CliSpec {
     root: Command::group(
         "tool",
         "",
@@ -18,7 +22,7 @@ static PROGRAM: Program<&str> = Program {
                 "Manages things",
                 &[command(
                     "start",
-                    Take::Any,
+                    PositionalArgs::Any,
                     &[
                         Flag::new("endpoints", Kind::List, "a:1", "where"),
                         Flag::new("retry-delay", Kind::Duration, "1m0s", "how long"),
@@ -27,11 +31,11 @@ static PROGRAM: Program<&str> = Program {
                     ],
                 )],
             ),
-            command("hash", Take::One, &[]),
-            command("script", Take::OneOf(&["bash"]), &[]),
+            command("hash", PositionalArgs::One, &[]),
+            command("script", PositionalArgs::OneOf(&["bash"]), &[]),
             command(
                 "defrag",
-                Take::Any,
+                PositionalArgs::Any,
                 &[
                     Flag::new("data-dir", Kind::Text, "", "which").required(),
                     Flag::new("rev", Kind::Int, "0", "up to"),
@@ -48,7 +52,7 @@ static PROGRAM: Program<&str> = Program {
 
 fn parse(line: &str) -> Parsed<&'static str> {
     let words: Vec<_> = line.split_whitespace().map(str::to_owned).collect();
-    PROGRAM.parse(&words)
+    CLI.parse(&words)
 }
 
 fn arguments(line: &str) -> (&'static str, Arguments) {
@@ -66,7 +70,7 @@ fn usage(line: &str) -> String {
 }
 
 #[test]
-fn flags_stand_anywhere_and_lists_add_up_once_they_are_given() {
+fn flags_parse_in_any_position_and_list_flags_accumulate() {
     let (_, default) = arguments("thing start");
     assert_eq!(default.list("endpoints"), ["a:1"]);
     let line =
@@ -75,7 +79,7 @@ fn flags_stand_anywhere_and_lists_add_up_once_they_are_given() {
     assert_eq!(run, "start");
     assert_eq!(given.list("endpoints"), ["b:2", "c:3", "d:4"]);
     assert!(given.is_set("insecure") && !default.is_set("insecure"));
-    assert_eq!(given.wait("retry-delay"), Duration::from_secs(90));
+    assert_eq!(given.duration("retry-delay"), Duration::from_secs(90));
     assert_eq!(
         (given.uint("count"), given.positional),
         (u64::from(u32::MAX), vec!["free".to_owned()])
@@ -96,7 +100,7 @@ fn flags_stand_anywhere_and_lists_add_up_once_they_are_given() {
 }
 
 #[test]
-fn a_command_is_found_behind_flags_and_by_a_beginning() {
+fn commands_are_found_after_flags_and_by_prefix() {
     for (line, run) in [
         ("--timeout 5s hash f", "hash"),
         ("-w json hash f", "hash"),
@@ -119,7 +123,7 @@ fn a_command_is_found_behind_flags_and_by_a_beginning() {
 }
 
 #[test]
-fn mistakes_have_cobras_words() {
+fn error_messages_match_cobra() {
     for (line, expected) in [
         ("nosuch", r#"unknown command "nosuch" for "tool""#),
         ("hash --nosuch=1", "unknown flag: --nosuch"),
@@ -191,7 +195,7 @@ Use \"tool [command] --help\" for more information about a command.
 }
 
 #[test]
-fn scripts_know_the_flags_of_each_command() {
+fn completion_scripts_list_the_flags_of_each_command() {
     for (shell, line) in [
         (
             "bash",
@@ -207,7 +211,7 @@ fn scripts_know_the_flags_of_each_command() {
             "        'hash' { '--timeout --write-out --help' }\n",
         ),
     ] {
-        let script = PROGRAM.completion(shell);
+        let script = CLI.completion(shell);
         assert!(script.contains(line), "{shell}: {script}");
     }
 }

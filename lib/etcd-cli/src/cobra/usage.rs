@@ -2,53 +2,53 @@
 
 use std::fmt::Write as _;
 
-use super::{Command, Flag, Kind, Program};
+use super::{CliSpec, Command, Flag, Kind};
 
 /// How wide the names of commands are at least.
-const NAME_WIDTH: usize = 11;
+const NAME_WIDTH_MIN: usize = 11;
 
 /// A flag and what is said of it.
-type Line = (String, String);
+type FlagRow = (String, String);
 
-impl<R> Program<R> {
+impl<R> CliSpec<R> {
     /// How a command is used; the path to it begins with the root.
     pub(super) fn usage(&self, path: &[&Command<R>]) -> String {
         let command = path[path.len() - 1];
         let is_root = path.len() == 1;
-        let name = names(path);
+        let name = command_path(path);
         let mut text = if command.run.is_some() {
-            format!("Usage:\n  {name}{}\n", command.arguments)
+            format!("Usage:\n  {name}{}\n", command.usage_suffix)
         } else {
             format!("Usage:\n  {name} [command]\n")
         };
-        if !command.commands.is_empty() {
+        if !command.subcommands.is_empty() {
             text += "\nAvailable Commands:\n";
-            let inner = command.commands.iter();
+            let inner = command.subcommands.iter();
             let mut entries: Vec<_> = inner.map(|inner| (inner.name, inner.about)).collect();
             if is_root {
                 entries.push(("help", "Help about any command"));
             }
             entries.sort_unstable();
             let width = entries.iter().map(|(name, _)| name.len()).max();
-            let width = width.unwrap_or(0).max(NAME_WIDTH);
+            let width = width.unwrap_or(0).max(NAME_WIDTH_MIN);
             for (name, about) in entries {
                 writeln!(text, "  {name:<width$} {about}").expect("a string takes all");
             }
         }
         let help = format!("help for {}", command.name);
-        let mut own: Vec<_> = command.flags.iter().map(line).collect();
+        let mut own: Vec<_> = command.flags.iter().map(flag_row).collect();
         own.push(("  -h, --help".to_owned(), help));
-        let global: Vec<_> = self.global.iter().map(line).collect();
+        let global: Vec<_> = self.global.iter().map(flag_row).collect();
         if is_root {
             own.extend(global);
-            text += &block("Flags", own);
+            text += &flag_section("Flags", own);
         } else {
-            text += &block("Flags", own);
+            text += &flag_section("Flags", own);
             if !global.is_empty() {
-                text += &block("Global Flags", global);
+                text += &flag_section("Global Flags", global);
             }
         }
-        if !command.commands.is_empty() {
+        if !command.subcommands.is_empty() {
             let hint = "for more information about a command.";
             write!(text, "\nUse \"{name} [command] --help\" {hint}\n").expect("a string takes all");
         }
@@ -57,12 +57,12 @@ impl<R> Program<R> {
 }
 
 /// What calls the last command of a path.
-pub(super) fn names<R>(path: &[&Command<R>]) -> String {
-    let names: Vec<_> = path.iter().map(|command| command.name).collect();
-    names.join(" ")
+pub(super) fn command_path<R>(path: &[&Command<R>]) -> String {
+    let parts: Vec<_> = path.iter().map(|command| command.name).collect();
+    parts.join(" ")
 }
 
-fn line(flag: &Flag) -> Line {
+fn flag_row(flag: &Flag) -> FlagRow {
     let left = match flag.short {
         Some(short) => format!("  -{short}, --{}", flag.name),
         None => format!("      --{}", flag.name),
@@ -86,7 +86,7 @@ fn line(flag: &Flag) -> Line {
 }
 
 /// Flags by their names, whatever their letters.
-fn block(title: &str, mut lines: Vec<Line>) -> String {
+fn flag_section(title: &str, mut lines: Vec<FlagRow>) -> String {
     lines.sort_by(|(left, _), (right, _)| left[6..].cmp(&right[6..]));
     let width = lines.iter().map(|(left, _)| left.len()).max().unwrap_or(0);
     let mut text = format!("\n{title}:\n");

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use super::Misread;
+use super::GoParseError;
+pub use crate::compat::go_duration::*;
 
 const UNITS: [(&str, i128); 8] = [
     ("ns", 1),
@@ -19,24 +20,24 @@ const UNITS: [(&str, i128); 8] = [
 ///
 /// # Errors
 /// When the text is no duration, or one of more than 292 years.
-pub fn parse(text: &str) -> Result<i64, Misread> {
-    i64::try_from(total(text)?).map_err(|_| misread("invalid duration", text))
+pub fn parse(text: &str) -> Result<i64, GoParseError> {
+    i64::try_from(parse_nanos(text)?).map_err(|_| parse_error("invalid duration", text))
 }
 
 /// The same for how long something may take: less than nothing is nothing, and too much for Go is as good as for ever.
 ///
 /// # Errors
 /// When the text is no duration.
-pub fn parse_wait(text: &str) -> Result<Duration, Misread> {
-    let nanoseconds = total(text)?.max(0);
+pub fn parse_saturating(text: &str) -> Result<Duration, GoParseError> {
+    let nanoseconds = parse_nanos(text)?.max(0);
     Ok(Duration::from_nanos(
         u64::try_from(nanoseconds).unwrap_or(u64::MAX),
     ))
 }
 
 /// Nanoseconds without a limit.
-fn total(text: &str) -> Result<i128, Misread> {
-    let invalid = || misread("invalid duration", text);
+fn parse_nanos(text: &str) -> Result<i128, GoParseError> {
+    let invalid = || parse_error("invalid duration", text);
     let (is_negative, mut rest) = match text.as_bytes().first() {
         Some(b'-') => (true, &text[1..]),
         Some(b'+') => (false, &text[1..]),
@@ -48,11 +49,11 @@ fn total(text: &str) -> Result<i128, Misread> {
     if rest.is_empty() {
         return Err(invalid());
     }
-    let mut total = 0_i128;
+    let mut sum = 0_i128;
     while !rest.is_empty() {
-        let (whole, after) = rest.split_at(digits(rest));
+        let (whole, after) = rest.split_at(leading_digits(rest));
         let (fraction, after) = match after.strip_prefix('.') {
-            Some(after) => after.split_at(digits(after)),
+            Some(after) => after.split_at(leading_digits(after)),
             None => ("", after),
         };
         if whole.is_empty() && fraction.is_empty() {
@@ -61,26 +62,27 @@ fn total(text: &str) -> Result<i128, Misread> {
         let end = after.find(|c: char| c.is_ascii_digit() || c == '.');
         let (unit, after) = after.split_at(end.unwrap_or(after.len()));
         if unit.is_empty() {
-            return Err(misread("missing unit in duration", text));
+            return Err(parse_error("missing unit in duration", text));
         }
         let known = UNITS.iter().find(|(name, _)| *name == unit);
-        let (_, unit) = known
-            .ok_or_else(|| misread(&format!("unknown unit {} in duration", quote(unit)), text))?;
-        total = total.saturating_add(scaled(whole, fraction, *unit));
+        let (_, unit) = known.ok_or_else(|| {
+            parse_error(&format!("unknown unit {} in duration", quote(unit)), text)
+        })?;
+        sum = sum.saturating_add(scaled(whole, fraction, *unit));
         rest = after;
     }
-    Ok(if is_negative { -total } else { total })
+    Ok(if is_negative { -sum } else { sum })
 }
 
-fn misread(what: &str, text: &str) -> Misread {
-    Misread {
-        words: format!("time: {what} {}", quote(text)),
+fn parse_error(problem: &str, text: &str) -> GoParseError {
+    GoParseError {
+        message: format!("time: {problem} {}", quote(text)),
         is_out_of_range: false,
     }
 }
 
 /// How many digits the text begins with.
-fn digits(text: &str) -> usize {
+fn leading_digits(text: &str) -> usize {
     text.find(|c: char| !c.is_ascii_digit())
         .unwrap_or(text.len())
 }
@@ -93,8 +95,8 @@ fn scaled(whole: &str, fraction: &str, unit: i128) -> i128 {
         digits => digits.parse().unwrap_or(i128::MAX),
     };
     let fraction = &fraction[..fraction.len().min(18)];
-    let places = u32::try_from(fraction.len()).expect("at most 18");
-    let part = number(fraction) * unit / 10_i128.pow(places);
+    let decimals = u32::try_from(fraction.len()).expect("at most 18");
+    let part = number(fraction) * unit / 10_i128.pow(decimals);
     number(whole).saturating_mul(unit).saturating_add(part)
 }
 
@@ -113,17 +115,17 @@ fn quote(text: &str) -> String {
 }
 
 /// `Duration.String` of nanoseconds: `1h15m0s`, `1.5s`, `300ms`, `0s`.
-pub fn text_of(nanoseconds: i64) -> String {
+pub fn format_nanos(nanoseconds: i64) -> String {
     let sign = if nanoseconds < 0 { "-" } else { "" };
-    let total = nanoseconds.unsigned_abs();
-    match total {
+    let magnitude = nanoseconds.unsigned_abs();
+    match magnitude {
         0 => "0s".to_owned(),
-        1..1_000 => format!("{sign}{total}ns"),
-        1_000..1_000_000 => format!("{sign}{}µs", decimal(total, 1_000)),
-        1_000_000..1_000_000_000 => format!("{sign}{}ms", decimal(total, 1_000_000)),
+        1..1_000 => format!("{sign}{magnitude}ns"),
+        1_000..1_000_000 => format!("{sign}{}µs", decimal(magnitude, 1_000)),
+        1_000_000..1_000_000_000 => format!("{sign}{}ms", decimal(magnitude, 1_000_000)),
         _ => {
-            let minutes = total / 60_000_000_000;
-            let seconds = decimal(total % 60_000_000_000, 1_000_000_000);
+            let minutes = magnitude / 60_000_000_000;
+            let seconds = decimal(magnitude % 60_000_000_000, 1_000_000_000);
             match (minutes / 60, minutes % 60) {
                 (0, 0) => format!("{sign}{seconds}s"),
                 (0, minutes) => format!("{sign}{minutes}m{seconds}s"),
@@ -135,7 +137,7 @@ pub fn text_of(nanoseconds: i64) -> String {
 
 /// `Duration.String`.
 pub fn format(duration: Duration) -> String {
-    text_of(i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX))
+    format_nanos(i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX))
 }
 
 /// `value / unit` without trailing zeros; `unit` is a power of ten.
@@ -144,8 +146,8 @@ fn decimal(value: u64, unit: u64) -> String {
     if fraction == 0 {
         return whole.to_string();
     }
-    let places = unit.ilog10() as usize;
-    let fraction = format!("{fraction:0places$}");
+    let decimals = unit.ilog10() as usize;
+    let fraction = format!("{fraction:0decimals$}");
     format!("{whole}.{}", fraction.trim_end_matches('0'))
 }
 
@@ -175,17 +177,20 @@ mod tests {
             ),
         ] {
             assert_eq!(parse(text), Ok(nanoseconds), "{text}");
-            assert_eq!(text_of(nanoseconds), written);
+            assert_eq!(format_nanos(nanoseconds), written);
         }
-        assert_eq!(parse_wait("-2s"), Ok(Duration::ZERO));
-        assert_eq!(parse_wait("200ms"), Ok(Duration::from_millis(200)));
-        assert_eq!(parse_wait("9999999h"), Ok(Duration::from_nanos(u64::MAX)));
-        assert_eq!(format(Duration::MAX), text_of(i64::MAX));
+        assert_eq!(parse_saturating("-2s"), Ok(Duration::ZERO));
+        assert_eq!(parse_saturating("200ms"), Ok(Duration::from_millis(200)));
+        assert_eq!(
+            parse_saturating("9999999h"),
+            Ok(Duration::from_nanos(u64::MAX))
+        );
+        assert_eq!(format(Duration::MAX), format_nanos(i64::MAX));
     }
 
     #[test]
-    fn what_is_no_duration_is_refused_in_gos_words() {
-        for (text, words) in [
+    fn invalid_durations_are_rejected_with_go_messages() {
+        for (text, message) in [
             ("", r#"invalid duration """#),
             ("-", r#"invalid duration "-""#),
             ("foo", r#"invalid duration "foo""#),
@@ -202,9 +207,9 @@ mod tests {
                 r#"invalid duration "9223372036854775808ns""#,
             ),
         ] {
-            let misread = parse(text).expect_err(text);
-            assert_eq!(misread.to_string(), format!("time: {words}"));
-            assert_eq!(misread.in_brief(), "parse error");
+            let error = parse(text).expect_err(text);
+            assert_eq!(error.to_string(), format!("time: {message}"));
+            assert_eq!(error.short_reason(), "parse error");
         }
     }
 }

@@ -5,18 +5,19 @@ pub mod duration;
 pub mod number;
 pub mod quote;
 
+pub use crate::compat::go::*;
 use std::fmt;
 
 /// Why a text is no value, in the words of the Go library that reads it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Misread {
-    words: String,
+pub struct GoParseError {
+    message: String,
     is_out_of_range: bool,
 }
 
-impl Misread {
+impl GoParseError {
     /// The reason as Go's `flag` package gives it, which etcd's server uses.
-    pub fn in_brief(&self) -> &'static str {
+    pub fn short_reason(&self) -> &'static str {
         if self.is_out_of_range {
             "value out of range"
         } else {
@@ -25,16 +26,16 @@ impl Misread {
     }
 }
 
-impl fmt::Display for Misread {
+impl fmt::Display for GoParseError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(&self.words)
+        formatter.write_str(&self.message)
     }
 }
 
-impl std::error::Error for Misread {}
+impl std::error::Error for GoParseError {}
 
-impl From<Misread> for String {
-    fn from(misread: Misread) -> Self {
-        misread.words
+impl From<GoParseError> for String {
+    fn from(error: GoParseError) -> Self {
+        error.message
     }
 }

@@ -1,6 +1,6 @@
 //! Go's `strconv` for integers and booleans.
 
-use super::Misread;
+use super::GoParseError;
 use super::quote::quote;
 
 /// Why digits are no number.
@@ -14,56 +14,56 @@ enum Reason {
 ///
 /// # Errors
 /// When the text is no number, or one that has no room in 64 bits.
-pub fn parse_int(text: impl AsRef<[u8]>, base: u32) -> Result<i64, Misread> {
+pub fn parse_int(text: impl AsRef<[u8]>, base: u32) -> Result<i64, GoParseError> {
     let text = text.as_ref();
-    let refuse = |reason| refuse("ParseInt", text, reason);
+    let to_error = |reason| parse_error("ParseInt", text, reason);
     let (is_negative, digits) = match text {
         [b'-', digits @ ..] => (true, digits),
         [b'+', digits @ ..] => (false, digits),
         digits => (false, digits),
     };
-    let magnitude = i128::from(magnitude(digits, base).map_err(refuse)?);
+    let magnitude = i128::from(magnitude(digits, base).map_err(to_error)?);
     let value = if is_negative { -magnitude } else { magnitude };
-    i64::try_from(value).map_err(|_| refuse(Reason::Range))
+    i64::try_from(value).map_err(|_| to_error(Reason::Range))
 }
 
 /// `strconv.ParseUint(text, base, 64)`.
 ///
 /// # Errors
 /// When the text is no number, has a sign, or has no room in 64 bits.
-pub fn parse_uint(text: impl AsRef<[u8]>, base: u32) -> Result<u64, Misread> {
+pub fn parse_uint(text: impl AsRef<[u8]>, base: u32) -> Result<u64, GoParseError> {
     let text = text.as_ref();
-    magnitude(text, base).map_err(|reason| refuse("ParseUint", text, reason))
+    magnitude(text, base).map_err(|reason| parse_error("ParseUint", text, reason))
 }
 
 /// `strconv.ParseUint(text, 0, 32)`.
 ///
 /// # Errors
 /// When the text is no number, has a sign, or has no room in 32 bits.
-pub fn parse_uint32(text: &str) -> Result<u32, Misread> {
+pub fn parse_uint32(text: &str) -> Result<u32, GoParseError> {
     let number = parse_uint(text, 0)?;
-    u32::try_from(number).map_err(|_| refuse("ParseUint", text.as_bytes(), Reason::Range))
+    u32::try_from(number).map_err(|_| parse_error("ParseUint", text.as_bytes(), Reason::Range))
 }
 
 /// `strconv.ParseBool`.
 ///
 /// # Errors
 /// When the text is none of Go's twelve.
-pub fn parse_bool(text: &str) -> Result<bool, Misread> {
+pub fn parse_bool(text: &str) -> Result<bool, GoParseError> {
     match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
         "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
-        _ => Err(refuse("ParseBool", text.as_bytes(), Reason::Syntax)),
+        _ => Err(parse_error("ParseBool", text.as_bytes(), Reason::Syntax)),
     }
 }
 
-fn refuse(function: &str, text: &[u8], reason: Reason) -> Misread {
-    let words = match reason {
+fn parse_error(function: &str, text: &[u8], reason: Reason) -> GoParseError {
+    let message = match reason {
         Reason::Syntax => "invalid syntax",
         Reason::Range => "value out of range",
     };
-    Misread {
-        words: format!("strconv.{function}: parsing {}: {words}", quote(text)),
+    GoParseError {
+        message: format!("strconv.{function}: parsing {}: {message}", quote(text)),
         is_out_of_range: reason == Reason::Range,
     }
 }
@@ -78,13 +78,13 @@ fn magnitude(text: &[u8], base: u32) -> Result<u64, Reason> {
         (base, digits) => (base, digits),
     };
     let has_prefix = digits.len() < text.len();
-    let is_well_spaced = base == 0
+    let has_valid_underscores = base == 0
         && !digits.ends_with(b"_")
         && !digits.windows(2).any(|pair| pair == b"__")
         && (has_prefix || !digits.starts_with(b"_"));
     let mut value = None;
     for &digit in digits {
-        if digit == b'_' && is_well_spaced {
+        if digit == b'_' && has_valid_underscores {
             continue;
         }
         let digit = char::from(digit).to_digit(radix).ok_or(Reason::Syntax)?;
@@ -123,33 +123,33 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_number_is_refused_in_gos_words() {
+    fn invalid_numbers_are_rejected_with_go_messages() {
         for text in [
             "", "-", "--1", "1__0", "_1", "1_", "0x", "08", "1.5", " 1", "a",
         ] {
-            let misread = parse_int(text, 0).expect_err(text);
-            let words = format!("strconv.ParseInt: parsing {text:?}: invalid syntax");
+            let error = parse_int(text, 0).expect_err(text);
+            let message = format!("strconv.ParseInt: parsing {text:?}: invalid syntax");
             assert_eq!(
-                (misread.to_string(), misread.in_brief()),
-                (words, "parse error")
+                (error.to_string(), error.short_reason()),
+                (message, "parse error")
             );
         }
         assert!(parse_int("1_0", 10).is_err(), "underscores need base 0");
         assert!(parse_uint("-1", 0).is_err() && parse_uint("+1", 0).is_err());
         let large = parse_uint("18446744073709551616", 0).expect_err("it is too large");
         assert_eq!(
-            (large.to_string().as_str(), large.in_brief()),
+            (large.to_string().as_str(), large.short_reason()),
             (
                 r#"strconv.ParseUint: parsing "18446744073709551616": value out of range"#,
                 "value out of range"
             )
         );
         assert_eq!(
-            parse_int("9223372036854775808", 0).map_err(|e| e.in_brief()),
+            parse_int("9223372036854775808", 0).map_err(|e| e.short_reason()),
             Err("value out of range")
         );
         assert_eq!(
-            parse_uint32("4294967296").map_err(|e| e.in_brief()),
+            parse_uint32("4294967296").map_err(|e| e.short_reason()),
             Err("value out of range")
         );
     }

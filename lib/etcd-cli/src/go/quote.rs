@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_cannot_be_seen_is_escaped() {
+    fn non_printable_characters_are_escaped() {
         for (text, quoted) in [
             (&b"va\"l"[..], r#""va\"l""#),
             (b"a\xffb", r#""a\xffb""#),
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_quoted_reads_back() {
+    fn quoting_round_trips() {
         for text in [
             &b"plain"[..],
             b"\x00\xff\"\\\n",
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn all_escapes_are_read_and_others_refused() {
+    fn valid_escapes_are_parsed_and_invalid_ones_rejected() {
         let read = |text: &str| unquote_prefix(text.as_bytes()).map(|(bytes, _)| bytes);
         assert_eq!(read(r#""\x41\101\u00e9""#), Some("AAé".into()));
         assert_eq!(read("`a\\n`"), Some(b"a\\n".to_vec()));

@@ -19,9 +19,9 @@ const ENTRIES_MAX: usize = 2048;
 /// A larger answer, its question included, is not worth its memory.
 const ENTRY_BYTES_MAX: usize = 64 * 1024;
 /// For so long an answer is given: what has changed meanwhile past this proxy, data or permissions, shows after that.
-const AGE_MAX: Duration = Duration::from_secs(5);
+const ENTRY_TTL: Duration = Duration::from_secs(5);
 
-type Question = (Caller, Vec<u8>);
+type CacheKey = (Caller, Vec<u8>);
 
 /// The answers.
 #[derive(Debug, Default)]
@@ -29,10 +29,10 @@ pub(super) struct Cache(Mutex<Entries>);
 
 #[derive(Debug, Default)]
 struct Entries {
-    by_question: HashMap<Question, Entry>,
+    by_key: HashMap<CacheKey, Entry>,
     /// Which question was used when; the first one goes when there is no more room.
-    by_use: BTreeMap<u64, Question>,
-    uses: u64,
+    lru: BTreeMap<u64, CacheKey>,
+    use_counter: u64,
     /// Counts what was thrown away, so that an answer from before that is not kept.
     generation: u64,
     /// What was compacted through this proxy.
@@ -41,18 +41,18 @@ struct Entries {
 
 #[derive(Debug)]
 struct Entry {
-    answer: pb::RangeResponse,
+    response: pb::RangeResponse,
     key: Bytes,
     range_end: Bytes,
     /// 0 for the newest, which writes change.
     revision: i64,
-    used: u64,
-    kept: Instant,
+    last_used: u64,
+    inserted_at: Instant,
 }
 
 /// When a question was asked.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Asked(u64);
+pub(super) struct Generation(u64);
 
 impl Cache {
     /// The answer, if there is one, and when it was asked for.
@@ -60,82 +60,85 @@ impl Cache {
         &self,
         caller: &Caller,
         request: &pb::RangeRequest,
-    ) -> (Option<pb::RangeResponse>, Asked) {
+    ) -> (Option<pb::RangeResponse>, Generation) {
         let mut entries = self.lock();
-        let asked = Asked(entries.generation);
-        let question = question(caller, request);
-        (entries.use_again(&question), asked)
+        let generation = Generation(entries.generation);
+        let lookup_key = cache_key(caller, request);
+        (entries.get_and_touch(&lookup_key), generation)
     }
 
     /// Keeps an answer, unless something was written since it was asked for.
-    pub(super) fn keep(
+    pub(super) fn insert(
         &self,
         caller: &Caller,
         request: &pb::RangeRequest,
-        asked: Asked,
-        answer: &pb::RangeResponse,
+        generation: Generation,
+        response: &pb::RangeResponse,
     ) {
         let mut entries = self.lock();
         let is_compacted = request.revision > 0 && request.revision < entries.compacted;
-        let question = question(caller, request);
-        let bytes = answer.encoded_len() + question.1.len();
-        let revision_of =
-            |answer: &pb::RangeResponse| answer.header.as_ref().map_or(0, |header| header.revision);
-        let known = entries.by_question.get(&question);
+        let lookup_key = cache_key(caller, request);
+        let bytes = response.encoded_len() + lookup_key.1.len();
+        let revision_of = |response: &pb::RangeResponse| {
+            response.header.as_ref().map_or(0, |header| header.revision)
+        };
+        let existing = entries.by_key.get(&lookup_key);
         // A member that lags may answer after one that does not.
-        let is_older = known.is_some_and(|known| revision_of(&known.answer) > revision_of(answer));
-        if entries.generation != asked.0 || is_compacted || is_older || bytes > ENTRY_BYTES_MAX {
+        let is_older = existing
+            .is_some_and(|existing| revision_of(&existing.response) > revision_of(response));
+        if entries.generation != generation.0 || is_compacted || is_older || bytes > ENTRY_BYTES_MAX
+        {
             return;
         }
-        entries.uses += 1;
-        let used = entries.uses;
+        entries.use_counter += 1;
+        let used = entries.use_counter;
         let entry = Entry {
-            answer: answer.clone(),
+            response: response.clone(),
             key: request.key.clone(),
             range_end: request.range_end.clone(),
             revision: request.revision.max(0),
-            used,
-            kept: Instant::now(),
+            last_used: used,
+            inserted_at: Instant::now(),
         };
-        if let Some(before) = entries.by_question.insert(question.clone(), entry) {
-            entries.by_use.remove(&before.used);
+        if let Some(before) = entries.by_key.insert(lookup_key.clone(), entry) {
+            entries.lru.remove(&before.last_used);
         }
-        entries.by_use.insert(used, question);
-        if entries.by_use.len() > ENTRIES_MAX
-            && let Some((_, oldest)) = entries.by_use.pop_first()
+        entries.lru.insert(used, lookup_key);
+        if entries.lru.len() > ENTRIES_MAX
+            && let Some((_, oldest)) = entries.lru.pop_first()
         {
-            entries.by_question.remove(&oldest);
+            entries.by_key.remove(&oldest);
         }
     }
 
     /// Throws away what a write to the range may have changed.
     pub(super) fn invalidate(&self, key: &[u8], range_end: &[u8]) {
-        self.throw_away(|entry| {
+        self.evict_where(|entry| {
             entry.revision == 0 && overlap((key, range_end), (&entry.key, &entry.range_end))
         });
     }
 
     /// Throws away what has been compacted.
     pub(super) fn compact(&self, revision: i64) {
-        self.throw_away(|entry| entry.revision > 0 && entry.revision < revision);
+        self.evict_where(|entry| entry.revision > 0 && entry.revision < revision);
         let mut entries = self.lock();
         entries.compacted = entries.compacted.max(revision);
     }
 
     /// How many answers there are.
     pub(super) fn len(&self) -> usize {
-        self.lock().by_use.len()
+        self.lock().lru.len()
     }
 
-    fn throw_away(&self, is_stale: impl Fn(&Entry) -> bool) {
+    fn evict_where(&self, is_stale: impl Fn(&Entry) -> bool) {
         let mut entries = self.lock();
         let entries = &mut *entries;
         entries.generation += 1;
-        let by_use = &mut entries.by_use;
-        entries.by_question.retain(|_, entry| {
+        let lru = &mut entries.lru;
+        entries.by_key.retain(|_, entry| {
             let is_stale = is_stale(entry);
             if is_stale {
-                by_use.remove(&entry.used);
+                lru.remove(&entry.last_used);
             }
             !is_stale
         });
@@ -147,28 +150,28 @@ impl Cache {
 }
 
 impl Entries {
-    fn use_again(&mut self, question: &Question) -> Option<pb::RangeResponse> {
-        let entry = self.by_question.get_mut(question)?;
-        if entry.kept.elapsed() > AGE_MAX {
-            self.by_use.remove(&entry.used);
-            self.by_question.remove(question);
+    fn get_and_touch(&mut self, lookup_key: &CacheKey) -> Option<pb::RangeResponse> {
+        let entry = self.by_key.get_mut(lookup_key)?;
+        if entry.inserted_at.elapsed() > ENTRY_TTL {
+            self.lru.remove(&entry.last_used);
+            self.by_key.remove(lookup_key);
             return None;
         }
-        self.uses += 1;
-        let question = self.by_use.remove(&entry.used)?;
-        entry.used = self.uses;
-        self.by_use.insert(self.uses, question);
-        Some(entry.answer.clone())
+        self.use_counter += 1;
+        let lookup_key = self.lru.remove(&entry.last_used)?;
+        entry.last_used = self.use_counter;
+        self.lru.insert(self.use_counter, lookup_key);
+        Some(entry.response.clone())
     }
 }
 
 /// Linearizable reads answer serializable ones, too.
-fn question(caller: &Caller, request: &pb::RangeRequest) -> Question {
-    let asked = pb::RangeRequest {
+fn cache_key(caller: &Caller, request: &pb::RangeRequest) -> CacheKey {
+    let normalized = pb::RangeRequest {
         serializable: true,
         ..request.clone()
     };
-    (caller.clone(), asked.encode_to_vec())
+    (caller.clone(), normalized.encode_to_vec())
 }
 
 /// Whether two ranges have a key in common.
@@ -193,26 +196,26 @@ mod tests {
         }
     }
 
-    fn answer(count: i64) -> pb::RangeResponse {
+    fn response_with_count(count: i64) -> pb::RangeResponse {
         pb::RangeResponse {
             count,
             ..pb::RangeResponse::default()
         }
     }
 
-    fn kept(cache: &Cache, request: &pb::RangeRequest) -> Option<i64> {
+    fn cached_count(cache: &Cache, request: &pb::RangeRequest) -> Option<i64> {
         let (found, _) = cache.look_up(&Caller::default(), request);
-        found.map(|answer| answer.count)
+        found.map(|response| response.count)
     }
 
-    fn keep(cache: &Cache, request: &pb::RangeRequest, count: i64) {
+    fn populate(cache: &Cache, request: &pb::RangeRequest, count: i64) {
         let caller = Caller::default();
-        let (_, asked) = cache.look_up(&caller, request);
-        cache.keep(&caller, request, asked, &answer(count));
+        let (_, generation) = cache.look_up(&caller, request);
+        cache.insert(&caller, request, generation, &response_with_count(count));
     }
 
     #[test]
-    fn a_write_throws_away_the_ranges_that_it_is_in() {
+    fn write_invalidates_overlapping_ranges() {
         let cache = Cache::default();
         let ranges = [
             range("a", ""),
@@ -221,72 +224,75 @@ mod tests {
             range("c", "d"),
         ];
         for (number, request) in (1..).zip(&ranges) {
-            keep(&cache, request, number);
+            populate(&cache, request, number);
         }
         cache.invalidate(b"b", b"");
-        let left: Vec<_> = ranges.iter().map(|request| kept(&cache, request)).collect();
-        assert_eq!(left, [Some(1), None, None, Some(4)]);
+        let remaining: Vec<_> = ranges
+            .iter()
+            .map(|request| cached_count(&cache, request))
+            .collect();
+        assert_eq!(remaining, [Some(1), None, None, Some(4)]);
         cache.invalidate(b"a", b"\0");
         assert_eq!(cache.len(), 0);
     }
 
     #[test]
-    fn an_answer_from_before_a_write_is_not_kept() {
+    fn response_requested_before_a_write_is_not_cached() {
         let cache = Cache::default();
         let (caller, request) = (Caller::default(), range("a", ""));
-        let (_, asked) = cache.look_up(&caller, &request);
+        let (_, generation) = cache.look_up(&caller, &request);
         cache.invalidate(b"a", b"");
-        cache.keep(&caller, &request, asked, &answer(1));
-        assert_eq!(kept(&cache, &request), None);
+        cache.insert(&caller, &request, generation, &response_with_count(1));
+        assert_eq!(cached_count(&cache, &request), None);
     }
 
     #[test]
-    fn an_older_answer_does_not_replace_a_newer_one() {
+    fn older_response_does_not_replace_a_newer_one() {
         let cache = Cache::default();
         let (caller, request) = (Caller::default(), range("a", ""));
-        let (_, asked) = cache.look_up(&caller, &request);
+        let (_, generation) = cache.look_up(&caller, &request);
         for revision in [5, 4] {
             let header = pb::ResponseHeader {
                 revision,
                 ..pb::ResponseHeader::default()
             };
-            let answer = pb::RangeResponse {
+            let response = pb::RangeResponse {
                 header: Some(header),
-                ..answer(revision)
+                ..response_with_count(revision)
             };
-            cache.keep(&caller, &request, asked, &answer);
+            cache.insert(&caller, &request, generation, &response);
         }
-        assert_eq!(kept(&cache, &request), Some(5));
+        assert_eq!(cached_count(&cache, &request), Some(5));
     }
 
     #[test]
-    fn an_answer_is_not_given_for_ever() {
+    fn entries_expire() {
         let cache = Cache::default();
         let request = range("a", "");
-        keep(&cache, &request, 1);
+        populate(&cache, &request, 1);
         let mut entries = cache.lock();
-        for entry in entries.by_question.values_mut() {
-            entry.kept = entry
-                .kept
-                .checked_sub(AGE_MAX * 2)
+        for entry in entries.by_key.values_mut() {
+            entry.inserted_at = entry
+                .inserted_at
+                .checked_sub(ENTRY_TTL * 2)
                 .expect("a time after the start of the clock");
         }
         drop(entries);
-        assert_eq!(kept(&cache, &request), None);
+        assert_eq!(cached_count(&cache, &request), None);
         assert_eq!(cache.len(), 0);
     }
 
     #[test]
-    fn what_was_not_asked_for_longest_goes_first() {
+    fn least_recently_used_entry_is_evicted() {
         let cache = Cache::default();
         for number in 0..ENTRIES_MAX {
-            keep(&cache, &range(&format!("{number}"), ""), 1);
+            populate(&cache, &range(&format!("{number}"), ""), 1);
         }
-        assert_eq!(kept(&cache, &range("0", "")), Some(1));
-        keep(&cache, &range("one more", ""), 1);
+        assert_eq!(cached_count(&cache, &range("0", "")), Some(1));
+        populate(&cache, &range("one more", ""), 1);
         assert_eq!(cache.len(), ENTRIES_MAX);
-        assert_eq!(kept(&cache, &range("0", "")), Some(1));
-        assert_eq!(kept(&cache, &range("1", "")), None);
+        assert_eq!(cached_count(&cache, &range("0", "")), Some(1));
+        assert_eq!(cached_count(&cache, &range("1", "")), None);
     }
 
     #[test]
@@ -296,10 +302,10 @@ mod tests {
             revision: 5,
             ..range("a", "")
         };
-        keep(&cache, &request, 1);
+        populate(&cache, &request, 1);
         cache.invalidate(b"a", b"");
-        assert_eq!(kept(&cache, &request), Some(1));
+        assert_eq!(cached_count(&cache, &request), Some(1));
         cache.compact(6);
-        assert_eq!(kept(&cache, &request), None);
+        assert_eq!(cached_count(&cache, &request), None);
     }
 }

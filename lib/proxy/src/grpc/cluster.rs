@@ -14,13 +14,13 @@ use tonic::{Response, Status};
 use tracing::{info, warn};
 
 /// Between two attempts to write this proxy's name.
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Leases are renewed this often in their lifetime.
-const RENEWALS: u32 = 3;
+const RENEWALS_PER_TTL: u32 = 3;
 
 /// What is told of the members.
 #[derive(Clone, Debug)]
-pub(super) struct Members {
+pub(super) struct ProxyRegistry {
     /// `--advertise-client-url`; members are the members if it is empty.
     pub(super) own_address: String,
     /// Where proxies write themselves; empty if they do not.
@@ -32,14 +32,14 @@ pub(super) struct Members {
 /// What a proxy writes of itself, in the words of etcd's resolver.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Written {
+struct Registration {
     op: u8,
     addr: String,
     /// JSON in a text.
     metadata: serde_json::Value,
 }
 
-impl Members {
+impl ProxyRegistry {
     /// The list for clients; none if the members are to be asked.
     pub(super) async fn list(&self) -> Option<Result<Response<pb::MemberListResponse>, Status>> {
         if self.own_address.is_empty() {
@@ -75,13 +75,13 @@ impl Members {
         };
         let found = self.client.range(range).await?.kvs;
         let read = found.iter().filter_map(|kv| {
-            let written: Written = serde_json::from_slice(&kv.value).ok()?;
-            let metadata = match &written.metadata {
+            let registration: Registration = serde_json::from_slice(&kv.value).ok()?;
+            let metadata = match &registration.metadata {
                 serde_json::Value::String(text) => serde_json::from_str(text).ok()?,
                 other => other.clone(),
             };
             let name = metadata.get("name").and_then(|name| name.as_str());
-            Some(member(name.unwrap_or_default(), &written.addr))
+            Some(member(name.unwrap_or_default(), &registration.addr))
         });
         Ok(read.collect())
     }
@@ -93,7 +93,7 @@ impl Members {
                 Ok(()) => warn!("session expired; possible network partition or server restart"),
                 Err(error) => warn!(%error, "failed to create a session"),
             }
-            tokio::time::sleep(RETRY_PAUSE).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
@@ -102,12 +102,12 @@ impl Members {
         let grant = pb::LeaseGrantRequest { ttl, id: 0 };
         let lease = self.client.lease_grant(grant).await?;
         let metadata = serde_json::json!({"name": self.name}).to_string();
-        let written = Written {
+        let registration = Registration {
             op: 0,
             addr: self.own_address.clone(),
             metadata: metadata.into(),
         };
-        let value = serde_json::to_vec(&written).expect("texts are JSON");
+        let value = serde_json::to_vec(&registration).expect("texts are JSON");
         let put = pb::PutRequest {
             key: format!("{}/{}", self.prefix, self.own_address).into(),
             value: value.into(),
@@ -120,15 +120,15 @@ impl Members {
             "lease-ttl" = ttl,
             "registered session with lease"
         );
-        let (requests, waiting) = mpsc::channel(1);
-        let pause = Duration::from_secs(lease.ttl.unsigned_abs()) / RENEWALS;
+        let (requests, request_rx) = mpsc::channel(1);
+        let interval = Duration::from_secs(lease.ttl.unsigned_abs()) / RENEWALS_PER_TTL;
         let renew = pb::LeaseKeepAliveRequest { id: lease.id };
         // A member begins its answer with the first renewal.
         let _ = requests.send(renew).await;
-        let mut answers = self.client.lease_keep_alive(waiting).await?;
+        let mut responses = self.client.lease_keep_alive(request_rx).await?;
         loop {
-            match answers.message().await {
-                Ok(Some(answer)) if answer.ttl > 0 => tokio::time::sleep(pause).await,
+            match responses.message().await {
+                Ok(Some(response)) if response.ttl > 0 => tokio::time::sleep(interval).await,
                 Ok(_) => return Ok(()),
                 Err(status) => return Err(ClientError::from(status)),
             }

@@ -250,17 +250,17 @@ pub(super) fn check(values: &Arguments) -> Result<(), String> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_etcd_cli::cobra::{Command, Parsed, Program};
+    use quorate_etcd_cli::cobra::{CliSpec, Command, Parsed};
 
     use super::*;
 
-    static START: Program<()> = Program {
-        root: Command::new("start", "", "", ()).with(FLAGS),
+    static START: CliSpec<()> = CliSpec {
+        root: Command::new("start", "", "", ()).with_flags(FLAGS),
         global: &[],
         takes_beginnings: false,
     };
 
-    fn refusal(line: &str) -> Option<String> {
+    fn validation_error(line: &str) -> Option<String> {
         let words: Vec<_> = line.split_whitespace().map(str::to_owned).collect();
         match START.parse(&words) {
             Parsed::Run((), values) => check(&values).err(),
@@ -269,10 +269,13 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_go_together_is_refused_in_etcds_words() {
-        assert_eq!(refusal(""), None);
-        assert_eq!(refusal("--resolver-prefix p --resolver-ttl 60"), None);
-        assert_eq!(refusal("--experimental-enable-grpc-logging"), None);
+    fn invalid_flag_combinations_are_rejected_with_etcd_messages() {
+        assert_eq!(validation_error(""), None);
+        assert_eq!(
+            validation_error("--resolver-prefix p --resolver-ttl 60"),
+            None
+        );
+        assert_eq!(validation_error("--experimental-enable-grpc-logging"), None);
         for (line, expected) in [
             ("--resolver-prefix p", "invalid resolver-ttl 0"),
             ("--resolver-ttl 1", "invalid resolver-prefix \"\""),
@@ -289,7 +292,7 @@ mod tests {
                 "--experimental-leasing-prefix is not supported yet",
             ),
         ] {
-            assert_eq!(refusal(line).as_deref(), Some(expected), "{line}");
+            assert_eq!(validation_error(line).as_deref(), Some(expected), "{line}");
         }
     }
 }

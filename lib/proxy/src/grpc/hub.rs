@@ -26,9 +26,9 @@ use super::metrics::Metrics;
 use super::upstream::{Caller, Upstream};
 
 /// What may wait for one watcher; then it must catch up by itself.
-const UNHEARD_MAX: usize = 256;
+const WATCHER_QUEUE_MAX: usize = 256;
 /// Between two attempts to open a broken stream.
-pub(super) const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
+pub(super) const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 /// etcd's words for a member without a leader.
 const NO_LEADER: &str = "etcdserver: no leader";
 
@@ -42,7 +42,7 @@ pub(super) struct Topic {
 
 /// What a watcher hears.
 #[derive(Clone, Debug)]
-pub(super) enum Told {
+pub(super) enum WatchUpdate {
     Events(Arc<pb::WatchResponse>),
     /// Nothing has happened up to the revision of this header.
     Progress(pb::ResponseHeader),
@@ -54,9 +54,9 @@ pub(super) enum Told {
 
 /// Why there is no watch.
 #[derive(Clone, Debug)]
-pub(super) enum Refusal {
+pub(super) enum SubscribeError {
     /// A member's answer to the attempt.
-    Answer(Box<pb::WatchResponse>),
+    Rejected(Box<pb::WatchResponse>),
     /// No member's answer.
     Failed(Status),
 }
@@ -74,9 +74,9 @@ pub(super) struct Hub {
 struct Broadcast {
     state: Mutex<State>,
     /// None until a member has answered.
-    opened: watch::Sender<Option<Result<(), Refusal>>>,
+    opened: watch::Sender<Option<Result<(), SubscribeError>>>,
     /// A listener has left.
-    left: Notify,
+    interest_dropped: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -84,11 +84,11 @@ struct State {
     header: pb::ResponseHeader,
     /// Everything up to here has been told.
     revision: i64,
-    listeners: Vec<mpsc::Sender<Told>>,
+    subscribers: Vec<mpsc::Sender<WatchUpdate>>,
     /// How many listen, will listen, or catch up to listen.
-    interested: usize,
+    interest_count: usize,
     /// No longer among the broadcasts.
-    is_over: bool,
+    is_closed: bool,
 }
 
 /// Where a watcher hears what happens.
@@ -102,54 +102,54 @@ pub(super) struct Subscription {
 #[derive(Debug)]
 enum Source {
     Shared {
-        told: mpsc::Receiver<Told>,
-        _interest: Interest,
+        updates: mpsc::Receiver<WatchUpdate>,
+        _interest: BroadcastGuard,
     },
-    Alone {
-        answers: Box<Streaming<pb::WatchResponse>>,
+    Dedicated {
+        responses: Box<Streaming<pb::WatchResponse>>,
         /// Keeps the stream open.
         _requests: mpsc::Sender<pb::WatchRequest>,
         /// It will join when it has caught up.
-        _interest: Interest,
+        _interest: BroadcastGuard,
     },
 }
 
 /// As long as there is one of it, a broadcast goes on.
 #[derive(Debug)]
-struct Interest(Arc<Broadcast>);
+struct BroadcastGuard(Arc<Broadcast>);
 
-impl Interest {
+impl BroadcastGuard {
     /// Only while the broadcasts are locked: it must not end meanwhile.
     fn new(broadcast: &Arc<Broadcast>) -> Self {
-        broadcast.lock().interested += 1;
+        broadcast.lock().interest_count += 1;
         Self(Arc::clone(broadcast))
     }
 }
 
-impl Drop for Interest {
+impl Drop for BroadcastGuard {
     fn drop(&mut self) {
-        self.0.lock().interested -= 1;
-        self.0.left.notify_one();
+        self.0.lock().interest_count -= 1;
+        self.0.interest_dropped.notify_one();
     }
 }
 
 impl Subscription {
-    pub(super) fn is_alone(&self) -> bool {
-        matches!(self.source, Source::Alone { .. })
+    pub(super) fn is_dedicated(&self) -> bool {
+        matches!(self.source, Source::Dedicated { .. })
     }
 
     /// What is told next; nothing when this subscription is over and another one is needed.
-    pub(super) async fn next(&mut self) -> Option<Told> {
+    pub(super) async fn next(&mut self) -> Option<WatchUpdate> {
         match &mut self.source {
-            Source::Shared { told, .. } => told.recv().await,
-            Source::Alone { answers, .. } => match answers.message().await {
-                Ok(Some(response)) => Some(told(response)),
+            Source::Shared { updates, .. } => updates.recv().await,
+            Source::Dedicated { responses, .. } => match responses.message().await {
+                Ok(Some(response)) => Some(to_update(response)),
                 Ok(None) => None,
-                Err(status) if is_lost(&status) => {
-                    tokio::time::sleep(RECONNECT_PAUSE).await;
+                Err(status) if is_retryable(&status) => {
+                    tokio::time::sleep(RECONNECT_DELAY).await;
                     None
                 }
-                Err(status) => Some(Told::Failed(status)),
+                Err(status) => Some(WatchUpdate::Failed(status)),
             },
         }
     }
@@ -169,29 +169,29 @@ impl Hub {
         &self,
         topic: &Topic,
         next: i64,
-    ) -> Result<Subscription, Refusal> {
+    ) -> Result<Subscription, SubscribeError> {
         loop {
-            let interest = self.interest(topic);
+            let interest = self.acquire_interest(topic);
             let mut opened = interest.0.opened.subscribe();
             let opened = opened.wait_for(Option::is_some).await;
             let opened = opened.expect("the broadcast is held").clone();
-            if let Some(Err(refusal)) = opened {
-                return Err(refusal);
+            if let Some(Err(error)) = opened {
+                return Err(error);
             }
             let interest = match self.join(interest, next) {
                 Ok(joined) => return Ok(joined),
                 Err(interest) => interest,
             };
-            let is_over = interest.0.lock().is_over;
-            if !is_over {
-                return self.alone(topic, next, interest).await;
+            let is_closed = interest.0.lock().is_closed;
+            if !is_closed {
+                return self.subscribe_dedicated(topic, next, interest).await;
             }
         }
     }
 
     /// A place in the broadcast, for a watcher that has caught up.
     pub(super) fn rejoin(&self, topic: &Topic, next: i64) -> Option<Subscription> {
-        let interest = self.lock().get(topic).map(Interest::new)?;
+        let interest = self.lock().get(topic).map(BroadcastGuard::new)?;
         let is_open = matches!(&*interest.0.opened.borrow(), Some(Ok(())));
         if is_open {
             self.join(interest, next).ok()
@@ -202,7 +202,7 @@ impl Hub {
 
     /// Whether the caller may watch this now, and the revision that it is at: members do not hear of a watcher that
     /// joins a broadcast.
-    pub(super) async fn check(&self, topic: &Topic) -> Result<pb::ResponseHeader, Status> {
+    pub(super) async fn authorize(&self, topic: &Topic) -> Result<pb::ResponseHeader, Status> {
         let range = pb::RangeRequest {
             key: topic.key.clone(),
             range_end: topic.range_end.clone(),
@@ -211,22 +211,22 @@ impl Hub {
             limit: 1,
             ..pb::RangeRequest::default()
         };
-        let answered = self.upstream.ask(true, |channel| {
+        let result = self.upstream.call(true, |channel| {
             let mut kv = self.upstream.kv(channel);
-            let range = topic.caller.asks(range.clone());
+            let range = topic.caller.request(range.clone());
             async move { kv.range(range).await }
         });
-        Ok(answered.await?.into_inner().header.unwrap_or_default())
+        Ok(result.await?.into_inner().header.unwrap_or_default())
     }
 
-    fn join(&self, interest: Interest, next: i64) -> Result<Subscription, Interest> {
+    fn join(&self, interest: BroadcastGuard, next: i64) -> Result<Subscription, BroadcastGuard> {
         let mut state = interest.0.lock();
-        if state.is_over || (next != 0 && next <= state.revision) {
+        if state.is_closed || (next != 0 && next <= state.revision) {
             drop(state);
             return Err(interest);
         }
-        let (listener, told) = mpsc::channel(UNHEARD_MAX);
-        self.change(&mut state, |listeners| listeners.push(listener));
+        let (subscriber, updates) = mpsc::channel(WATCHER_QUEUE_MAX);
+        self.update_subscribers(&mut state, |subscribers| subscribers.push(subscriber));
         let header = pb::ResponseHeader {
             revision: state.revision,
             ..state.header
@@ -235,38 +235,41 @@ impl Hub {
         Ok(Subscription {
             header,
             source: Source::Shared {
-                told,
+                updates,
                 _interest: interest,
             },
         })
     }
 
-    async fn alone(
+    async fn subscribe_dedicated(
         &self,
         topic: &Topic,
         next: i64,
-        interest: Interest,
-    ) -> Result<Subscription, Refusal> {
-        let (requests, mut answers) = self.open(topic, next).await.map_err(Refusal::Failed)?;
-        match answers.message().await {
+        interest: BroadcastGuard,
+    ) -> Result<Subscription, SubscribeError> {
+        let (requests, mut responses) = self
+            .open_stream(topic, next)
+            .await
+            .map_err(SubscribeError::Failed)?;
+        match responses.message().await {
             Ok(Some(first)) if first.created && !first.canceled => Ok(Subscription {
                 header: first.header.unwrap_or_default(),
-                source: Source::Alone {
-                    answers: Box::new(answers),
+                source: Source::Dedicated {
+                    responses: Box::new(responses),
                     _requests: requests,
                     _interest: interest,
                 },
             }),
-            Ok(Some(refused)) => Err(Refusal::Answer(Box::new(refused))),
-            Ok(None) => Err(Refusal::Failed(Status::unavailable(
+            Ok(Some(response)) => Err(SubscribeError::Rejected(Box::new(response))),
+            Ok(None) => Err(SubscribeError::Failed(Status::unavailable(
                 "the upstream watch stream was closed",
             ))),
-            Err(status) => Err(Refusal::Failed(status)),
+            Err(status) => Err(SubscribeError::Failed(status)),
         }
     }
 
     /// A stream with one watch.
-    async fn open(
+    async fn open_stream(
         &self,
         topic: &Topic,
         start_revision: i64,
@@ -280,36 +283,36 @@ impl Hub {
             prev_kv: true,
             ..pb::WatchCreateRequest::default()
         };
-        let opened = self.upstream.ask(true, |channel| {
+        let opened = self.upstream.call(true, |channel| {
             let (requests, body) = mpsc::channel(1);
             let create = pb::WatchRequest {
                 request_union: Some(RequestUnion::CreateRequest(create.clone())),
             };
             requests.try_send(create).expect("there is room for one");
-            let request = topic.caller.asks(ReceiverStream::new(body));
+            let request = topic.caller.request(ReceiverStream::new(body));
             let mut client = WatchClient::new(channel).max_decoding_message_size(usize::MAX);
             async move {
-                let answers = client.watch(request).await?;
-                Ok(answers.map(|answers| (requests, answers)))
+                let responses = client.watch(request).await?;
+                Ok(responses.map(|responses| (requests, responses)))
             }
         });
         Ok(opened.await?.into_inner())
     }
 
     /// Interest in the broadcast of a topic, begun if there is none.
-    fn interest(&self, topic: &Topic) -> Interest {
+    fn acquire_interest(&self, topic: &Topic) -> BroadcastGuard {
         let mut broadcasts = self.lock();
         if let Some(broadcast) = broadcasts.get(topic) {
-            return Interest::new(broadcast);
+            return BroadcastGuard::new(broadcast);
         }
         let broadcast = Arc::new(Broadcast {
             state: Mutex::default(),
             opened: watch::Sender::new(None),
-            left: Notify::new(),
+            interest_dropped: Notify::new(),
         });
         broadcasts.insert(topic.clone(), Arc::clone(&broadcast));
         tokio::spawn(self.clone().run(topic.clone(), Arc::clone(&broadcast)));
-        Interest::new(&broadcast)
+        BroadcastGuard::new(&broadcast)
     }
 
     /// Carries a broadcast from its beginning to its end.
@@ -321,52 +324,52 @@ impl Hub {
             } else {
                 broadcast.lock().revision + 1
             };
-            let ended = match self.open(&topic, next).await {
-                Ok((requests, answers)) => {
-                    let told = self.tell_all(&topic, &broadcast, answers).await;
+            let last_update = match self.open_stream(&topic, next).await {
+                Ok((requests, responses)) => {
+                    let update = self.relay(&topic, &broadcast, responses).await;
                     drop(requests);
-                    told
+                    update
                 }
-                Err(status) => Some(Told::Failed(status)),
+                Err(status) => Some(WatchUpdate::Failed(status)),
             };
-            let ended = match ended {
+            let last_update = match last_update {
                 None => return,
                 // What was told once is gone on with, wherever that may be.
-                Some(Told::Failed(status))
-                    if !broadcast.opened.borrow().is_none() && is_lost(&status) =>
+                Some(WatchUpdate::Failed(status))
+                    if !broadcast.opened.borrow().is_none() && is_retryable(&status) =>
                 {
-                    tokio::time::sleep(RECONNECT_PAUSE).await;
-                    if self.end_if_left(&topic, &broadcast) {
+                    tokio::time::sleep(RECONNECT_DELAY).await;
+                    if self.close_if_unused(&topic, &broadcast) {
                         return;
                     }
                     continue;
                 }
-                Some(ended) => ended,
+                Some(last_update) => last_update,
             };
-            self.end(&topic, &broadcast, Some(ended));
+            self.close(&topic, &broadcast, Some(last_update));
             return;
         }
     }
 
     /// Until the stream breaks: with what it did, or with nothing when all have left.
-    async fn tell_all(
+    async fn relay(
         &self,
         topic: &Topic,
         broadcast: &Arc<Broadcast>,
-        mut answers: Streaming<pb::WatchResponse>,
-    ) -> Option<Told> {
+        mut responses: Streaming<pb::WatchResponse>,
+    ) -> Option<WatchUpdate> {
         loop {
             let response = tokio::select! {
-                answer = answers.message() => match answer {
+                message = responses.message() => match message {
                     Ok(Some(response)) => response,
                     Ok(None) => {
                         let reason = "the upstream watch stream was closed";
-                        return Some(Told::Failed(Status::unavailable(reason)));
+                        return Some(WatchUpdate::Failed(Status::unavailable(reason)));
                     }
-                    Err(status) => return Some(Told::Failed(status)),
+                    Err(status) => return Some(WatchUpdate::Failed(status)),
                 },
-                () = broadcast.left.notified() => {
-                    if self.end_if_left(topic, broadcast) {
+                () = broadcast.interest_dropped.notified() => {
+                    if self.close_if_unused(topic, broadcast) {
                         return None;
                     }
                     continue;
@@ -374,7 +377,7 @@ impl Hub {
             };
             let header = response.header.unwrap_or_default();
             if response.canceled {
-                return Some(Told::Canceled(Arc::new(response)));
+                return Some(WatchUpdate::Canceled(Arc::new(response)));
             }
             if response.created {
                 let is_new = broadcast.opened.borrow().is_none();
@@ -389,20 +392,20 @@ impl Hub {
             }
             let last = response.events.last().and_then(|event| event.kv.as_ref());
             let reached = last.map_or(header.revision, |kv| kv.mod_revision);
-            let told = told(response);
+            let update = to_update(response);
             let mut state = broadcast.lock();
             state.header = header;
             state.revision = state.revision.max(reached);
-            self.tell(&mut state, &told);
+            self.publish(&mut state, &update);
         }
     }
 
-    fn tell(&self, state: &mut State, told: &Told) {
-        self.change(state, |listeners| {
-            listeners.retain(|listener| listener.try_send(told.clone()).is_ok());
+    fn publish(&self, state: &mut State, update: &WatchUpdate) {
+        self.update_subscribers(state, |subscribers| {
+            subscribers.retain(|subscriber| subscriber.try_send(update.clone()).is_ok());
         });
-        if let Told::Events(response) = told {
-            let others = state.listeners.len().saturating_sub(1);
+        if let WatchUpdate::Events(response) = update {
+            let others = state.subscribers.len().saturating_sub(1);
             self.metrics
                 .events_coalesced
                 .add((response.events.len() * others) as u64);
@@ -410,10 +413,14 @@ impl Hub {
     }
 
     /// Changes the listeners, and counts them.
-    fn change(&self, state: &mut State, change: impl FnOnce(&mut Vec<mpsc::Sender<Told>>)) {
-        let sharing = |state: &State| state.listeners.len().saturating_sub(1);
+    fn update_subscribers(
+        &self,
+        state: &mut State,
+        change: impl FnOnce(&mut Vec<mpsc::Sender<WatchUpdate>>),
+    ) {
+        let sharing = |state: &State| state.subscribers.len().saturating_sub(1);
         let before = sharing(state);
-        change(&mut state.listeners);
+        change(&mut state.subscribers);
         let after = sharing(state);
         for _ in before..after {
             self.metrics.watchers_coalesced.increment();
@@ -424,40 +431,42 @@ impl Hub {
     }
 
     /// Ends a broadcast that has lost its last listener.
-    fn end_if_left(&self, topic: &Topic, broadcast: &Arc<Broadcast>) -> bool {
+    fn close_if_unused(&self, topic: &Topic, broadcast: &Arc<Broadcast>) -> bool {
         let mut broadcasts = self.lock();
         let mut state = broadcast.lock();
-        self.change(&mut state, |listeners| {
-            listeners.retain(|listener| !listener.is_closed());
+        self.update_subscribers(&mut state, |subscribers| {
+            subscribers.retain(|subscriber| !subscriber.is_closed());
         });
-        if state.interested > 0 {
+        if state.interest_count > 0 {
             return false;
         }
-        state.is_over = true;
+        state.is_closed = true;
         broadcasts.remove(topic);
         true
     }
 
     /// Ends a broadcast with a last word.
-    fn end(&self, topic: &Topic, broadcast: &Arc<Broadcast>, told: Option<Told>) {
+    fn close(&self, topic: &Topic, broadcast: &Arc<Broadcast>, update: Option<WatchUpdate>) {
         let mut broadcasts = self.lock();
         broadcasts.remove(topic);
         let mut state = broadcast.lock();
-        state.is_over = true;
-        if let Some(told) = &told {
-            self.tell(&mut state, told);
+        state.is_closed = true;
+        if let Some(update) = &update {
+            self.publish(&mut state, update);
         }
-        self.change(&mut state, Vec::clear);
+        self.update_subscribers(&mut state, Vec::clear);
         drop(state);
         // Watchers that wait for the beginning hear of the end instead.
-        let refusal = match told {
-            Some(Told::Canceled(response)) => Refusal::Answer(Box::new((*response).clone())),
-            Some(Told::Failed(status)) => Refusal::Failed(status),
+        let error = match update {
+            Some(WatchUpdate::Canceled(response)) => {
+                SubscribeError::Rejected(Box::new((*response).clone()))
+            }
+            Some(WatchUpdate::Failed(status)) => SubscribeError::Failed(status),
             _ => return,
         };
         let is_new = broadcast.opened.borrow().is_none();
         if is_new {
-            broadcast.opened.send_replace(Some(Err(refusal)));
+            broadcast.opened.send_replace(Some(Err(error)));
         }
     }
 
@@ -474,21 +483,21 @@ impl Broadcast {
 }
 
 /// A response that is not the answer to the creation.
-fn told(response: pb::WatchResponse) -> Told {
+fn to_update(response: pb::WatchResponse) -> WatchUpdate {
     if response.canceled {
-        Told::Canceled(Arc::new(response))
+        WatchUpdate::Canceled(Arc::new(response))
     } else if response.events.is_empty() {
-        Told::Progress(response.header.unwrap_or_default())
+        WatchUpdate::Progress(response.header.unwrap_or_default())
     } else {
-        Told::Events(Arc::new(response))
+        WatchUpdate::Events(Arc::new(response))
     }
 }
 
 /// Whether another connection may help.
-pub(super) fn is_lost(status: &Status) -> bool {
-    let is_lost = matches!(
+pub(super) fn is_retryable(status: &Status) -> bool {
+    let is_transient = matches!(
         status.code(),
         Code::Unavailable | Code::Internal | Code::Unknown | Code::Cancelled
     );
-    is_lost && status.message() != NO_LEADER
+    is_transient && status.message() != NO_LEADER
 }

@@ -11,8 +11,8 @@ use tonic::{Request, Response, Status};
 
 use super::cache::Cache;
 use super::metrics::Metrics;
+use super::monotonic_reads::MonotonicReads;
 use super::namespace::Namespace;
-use super::order::Order;
 use super::upstream::{Caller, Upstream};
 
 /// The KV service.
@@ -23,16 +23,16 @@ pub(super) struct KvProxy {
     pub(super) cache: Arc<Cache>,
     pub(super) metrics: Arc<Metrics>,
     /// Reads do not go back, if that is wanted.
-    pub(super) order: Option<Arc<Order>>,
+    pub(super) order: Option<Arc<MonotonicReads>>,
 }
 
 /// Throws away what a write changes, however the call ends: one that was given up may have been carried out.
-struct Invalidation {
+struct InvalidationGuard {
     cache: Arc<Cache>,
     ranges: Vec<(Bytes, Bytes)>,
 }
 
-impl Drop for Invalidation {
+impl Drop for InvalidationGuard {
     fn drop(&mut self) {
         for (key, range_end) in &self.ranges {
             self.cache.invalidate(key, range_end);
@@ -41,16 +41,16 @@ impl Drop for Invalidation {
 }
 
 impl KvProxy {
-    fn invalidating(&self, ranges: Vec<(Bytes, Bytes)>) -> Invalidation {
-        Invalidation {
+    fn invalidate_on_drop(&self, ranges: Vec<(Bytes, Bytes)>) -> InvalidationGuard {
+        InvalidationGuard {
             cache: Arc::clone(&self.cache),
             ranges,
         }
     }
 
     /// Below a prefix a missing key would be the prefix itself.
-    fn check(&self, key: &[u8]) -> Result<(), Status> {
-        if key.is_empty() && !self.namespace.is_everything() {
+    fn check_key(&self, key: &[u8]) -> Result<(), Status> {
+        if key.is_empty() && !self.namespace.is_root() {
             return Err(Status::invalid_argument("etcdserver: key is not provided"));
         }
         Ok(())
@@ -58,23 +58,23 @@ impl KvProxy {
 }
 
 /// All ranges that a transaction may write.
-fn written(txn: &pb::TxnRequest, ranges: &mut Vec<(Bytes, Bytes)>) {
+fn collect_write_ranges(txn: &pb::TxnRequest, ranges: &mut Vec<(Bytes, Bytes)>) {
     for operation in txn.success.iter().chain(&txn.failure) {
         match &operation.request {
             Some(Asked::RequestPut(put)) => ranges.push((put.key.clone(), Bytes::new())),
             Some(Asked::RequestDeleteRange(delete)) => {
                 ranges.push((delete.key.clone(), delete.range_end.clone()));
             }
-            Some(Asked::RequestTxn(txn)) => written(txn, ranges),
+            Some(Asked::RequestTxn(txn)) => collect_write_ranges(txn, ranges),
             Some(Asked::RequestRange(_)) | None => {}
         }
     }
 }
 
 /// Whether a transaction can be sent again.
-fn only_reads(txn: &pb::TxnRequest) -> bool {
+fn is_read_only(txn: &pb::TxnRequest) -> bool {
     let mut ranges = Vec::new();
-    written(txn, &mut ranges);
+    collect_write_ranges(txn, &mut ranges);
     ranges.is_empty()
 }
 
@@ -84,31 +84,33 @@ impl Kv for KvProxy {
         &self,
         request: Request<pb::RangeRequest>,
     ) -> Result<Response<pb::RangeResponse>, Status> {
-        let caller = Caller::of(request.metadata());
+        let caller = Caller::from_metadata(request.metadata());
         let mut range = request.into_inner();
-        self.check(&range.key)?;
-        self.namespace.range(&mut range.key, &mut range.range_end);
-        let (known, asked) = self.cache.look_up(&caller, &range);
+        self.check_key(&range.key)?;
+        self.namespace
+            .prefix_range(&mut range.key, &mut range.range_end);
+        let (cached, generation) = self.cache.look_up(&caller, &range);
         if range.serializable {
-            if let Some(answer) = known {
+            if let Some(hit) = cached {
                 self.metrics.cache_hits.increment();
-                return Ok(Response::new(answer));
+                return Ok(Response::new(hit));
             }
             self.metrics.cache_misses.increment();
         }
-        let ask = || {
-            self.upstream.ask(true, |channel| {
-                let (mut kv, range) = (self.upstream.kv(channel), caller.asks(range.clone()));
+        let send = || {
+            self.upstream.call(true, |channel| {
+                let (mut kv, range) = (self.upstream.kv(channel), caller.request(range.clone()));
                 async move { kv.range(range).await }
             })
         };
         let mut response = match &self.order {
-            Some(order) => order.keep(|range| range.header.as_ref(), ask).await?,
-            None => ask().await?,
+            Some(order) => order.read(|range| range.header.as_ref(), send).await?,
+            None => send().await?,
         };
         self.namespace.strip_all(&mut response.get_mut().kvs);
         // What a fresh read has seen, the next stale one sees, too.
-        self.cache.keep(&caller, &range, asked, response.get_ref());
+        self.cache
+            .insert(&caller, &range, generation, response.get_ref());
         Ok(response)
     }
 
@@ -118,24 +120,24 @@ impl Kv for KvProxy {
         &self,
         _: Request<pb::RangeRequest>,
     ) -> Result<Response<Self::RangeStreamStream>, Status> {
-        let words = "RangeStream is not supported by the gRPC proxy";
-        Err(Status::unimplemented(words))
+        let message = "RangeStream is not supported by the gRPC proxy";
+        Err(Status::unimplemented(message))
     }
 
     async fn put(
         &self,
         request: Request<pb::PutRequest>,
     ) -> Result<Response<pb::PutResponse>, Status> {
-        let caller = Caller::of(request.metadata());
+        let caller = Caller::from_metadata(request.metadata());
         let mut put = request.into_inner();
-        self.check(&put.key)?;
-        self.namespace.put(&mut put);
-        let _invalidation = self.invalidating(vec![(put.key.clone(), Bytes::new())]);
-        let answered = self.upstream.ask(false, |channel| {
-            let (mut kv, put) = (self.upstream.kv(channel), caller.asks(put.clone()));
+        self.check_key(&put.key)?;
+        self.namespace.prefix_put(&mut put);
+        let _invalidation = self.invalidate_on_drop(vec![(put.key.clone(), Bytes::new())]);
+        let pending = self.upstream.call(false, |channel| {
+            let (mut kv, put) = (self.upstream.kv(channel), caller.request(put.clone()));
             async move { kv.put(put).await }
         });
-        let mut response = answered.await?;
+        let mut response = pending.await?;
         self.namespace.strip_all(&mut response.get_mut().prev_kv);
         Ok(response)
     }
@@ -144,17 +146,18 @@ impl Kv for KvProxy {
         &self,
         request: Request<pb::DeleteRangeRequest>,
     ) -> Result<Response<pb::DeleteRangeResponse>, Status> {
-        let caller = Caller::of(request.metadata());
+        let caller = Caller::from_metadata(request.metadata());
         let mut delete = request.into_inner();
-        self.check(&delete.key)?;
-        self.namespace.range(&mut delete.key, &mut delete.range_end);
+        self.check_key(&delete.key)?;
+        self.namespace
+            .prefix_range(&mut delete.key, &mut delete.range_end);
         let range = (delete.key.clone(), delete.range_end.clone());
-        let _invalidation = self.invalidating(vec![range]);
-        let answered = self.upstream.ask(false, |channel| {
-            let (mut kv, delete) = (self.upstream.kv(channel), caller.asks(delete.clone()));
+        let _invalidation = self.invalidate_on_drop(vec![range]);
+        let pending = self.upstream.call(false, |channel| {
+            let (mut kv, delete) = (self.upstream.kv(channel), caller.request(delete.clone()));
             async move { kv.delete_range(delete).await }
         });
-        let mut response = answered.await?;
+        let mut response = pending.await?;
         self.namespace.strip_all(&mut response.get_mut().prev_kvs);
         Ok(response)
     }
@@ -163,23 +166,23 @@ impl Kv for KvProxy {
         &self,
         request: Request<pb::TxnRequest>,
     ) -> Result<Response<pb::TxnResponse>, Status> {
-        let caller = Caller::of(request.metadata());
+        let caller = Caller::from_metadata(request.metadata());
         let mut txn = request.into_inner();
-        self.namespace.txn(&mut txn);
+        self.namespace.prefix_txn(&mut txn);
         let mut ranges = Vec::new();
-        written(&txn, &mut ranges);
-        let _invalidation = self.invalidating(ranges);
-        let only_reads = only_reads(&txn);
-        let ask = || {
-            self.upstream.ask(only_reads, |channel| {
-                let (mut kv, txn) = (self.upstream.kv(channel), caller.asks(txn.clone()));
+        collect_write_ranges(&txn, &mut ranges);
+        let _invalidation = self.invalidate_on_drop(ranges);
+        let read_only = is_read_only(&txn);
+        let send = || {
+            self.upstream.call(read_only, |channel| {
+                let (mut kv, txn) = (self.upstream.kv(channel), caller.request(txn.clone()));
                 async move { kv.txn(txn).await }
             })
         };
         let mut response = match &self.order {
             // What writes is as far as it gets, and is not sent twice.
-            Some(order) if only_reads => order.keep(|txn| txn.header.as_ref(), ask).await?,
-            _ => ask().await?,
+            Some(order) if read_only => order.read(|txn| txn.header.as_ref(), send).await?,
+            _ => send().await?,
         };
         self.namespace.strip_txn(response.get_mut());
         Ok(response)
@@ -189,13 +192,13 @@ impl Kv for KvProxy {
         &self,
         request: Request<pb::CompactionRequest>,
     ) -> Result<Response<pb::CompactionResponse>, Status> {
-        let caller = Caller::of(request.metadata());
+        let caller = Caller::from_metadata(request.metadata());
         let compaction = request.into_inner();
-        let answered = self.upstream.ask(false, |channel| {
-            let (mut kv, compaction) = (self.upstream.kv(channel), caller.asks(compaction));
+        let pending = self.upstream.call(false, |channel| {
+            let (mut kv, compaction) = (self.upstream.kv(channel), caller.request(compaction));
             async move { kv.compact(compaction).await }
         });
-        let response = answered.await?;
+        let response = pending.await?;
         self.cache.compact(compaction.revision);
         Ok(response)
     }

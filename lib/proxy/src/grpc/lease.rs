@@ -22,37 +22,37 @@ use super::namespace::Namespace;
 use super::upstream::{Caller, Upstream};
 
 /// Renewals of one client that may be under way at once; their answers keep their order.
-const UNDER_WAY_MAX: usize = 64;
+const IN_FLIGHT_MAX: usize = 64;
 /// Renewals of all clients that wait for the stream.
-const WAITING_MAX: usize = 256;
+const QUEUE_MAX: usize = 256;
 /// An unused stream ends after this time.
-const IDLE_MAX: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-type Answer = Result<pb::LeaseKeepAliveResponse, Status>;
+type KeepAliveResult = Result<pb::LeaseKeepAliveResponse, Status>;
 
 /// The Lease service.
 #[derive(Clone, Debug)]
 pub(super) struct LeaseProxy {
     pub(super) upstream: Upstream,
     pub(super) namespace: Namespace,
-    pub(super) renewals: Renewals,
+    pub(super) renewals: KeepAliveCoalescer,
 }
 
 /// The streams to the members, by user; cheap to clone.
 #[derive(Clone, Debug)]
-pub(super) struct Renewals {
+pub(super) struct KeepAliveCoalescer {
     upstream: Upstream,
-    streams: Arc<Mutex<HashMap<Caller, mpsc::Sender<Asked>>>>,
+    streams: Arc<Mutex<HashMap<Caller, mpsc::Sender<PendingRenewal>>>>,
 }
 
 /// A renewal that a client waits for.
 #[derive(Debug)]
-struct Asked {
+struct PendingRenewal {
     id: i64,
-    answer: oneshot::Sender<Answer>,
+    reply: oneshot::Sender<KeepAliveResult>,
 }
 
-impl Renewals {
+impl KeepAliveCoalescer {
     pub(super) fn new(upstream: Upstream) -> Self {
         Self {
             upstream,
@@ -60,15 +60,15 @@ impl Renewals {
         }
     }
 
-    async fn renew(self, caller: Caller, id: i64) -> Answer {
-        let (answer, answered) = oneshot::channel();
-        let mut asked = Asked { id, answer };
+    async fn renew(self, caller: Caller, id: i64) -> KeepAliveResult {
+        let (reply, reply_rx) = oneshot::channel();
+        let mut renewal = PendingRenewal { id, reply };
         loop {
             let stream = self.stream(&caller);
-            match stream.send(asked).await {
+            match stream.send(renewal).await {
                 Ok(()) => break,
                 // It has just ended.
-                Err(mpsc::error::SendError(returned)) => asked = returned,
+                Err(mpsc::error::SendError(returned)) => renewal = returned,
             }
         }
         let lost = |_| {
@@ -76,67 +76,69 @@ impl Renewals {
                 "the upstream lease keep-alive stream was closed",
             ))
         };
-        answered.await.unwrap_or_else(lost)
+        reply_rx.await.unwrap_or_else(lost)
     }
 
     /// The stream of a user, opened if there is none.
-    fn stream(&self, caller: &Caller) -> mpsc::Sender<Asked> {
+    fn stream(&self, caller: &Caller) -> mpsc::Sender<PendingRenewal> {
         let mut streams = self.streams.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(stream) = streams.get(caller).filter(|stream| !stream.is_closed()) {
             return stream.clone();
         }
         streams.retain(|_, stream| !stream.is_closed());
-        let (stream, asked) = mpsc::channel(WAITING_MAX);
+        let (stream, queue) = mpsc::channel(QUEUE_MAX);
         streams.insert(caller.clone(), stream.clone());
-        tokio::spawn(carry(self.upstream.clone(), caller.clone(), asked));
+        tokio::spawn(run_stream(self.upstream.clone(), caller.clone(), queue));
         stream
     }
 }
 
 /// Carries the renewals of one user until the stream breaks or is not used any more.
-async fn carry(upstream: Upstream, caller: Caller, mut asked: mpsc::Receiver<Asked>) {
-    let mut waiting: HashMap<i64, Vec<oneshot::Sender<Answer>>> = HashMap::new();
-    let Some(first) = asked.recv().await else {
+async fn run_stream(upstream: Upstream, caller: Caller, mut queue: mpsc::Receiver<PendingRenewal>) {
+    let mut waiting: HashMap<i64, Vec<oneshot::Sender<KeepAliveResult>>> = HashMap::new();
+    let Some(first) = queue.recv().await else {
         return;
     };
-    let (requests, body) = mpsc::channel(WAITING_MAX);
+    let (requests, body) = mpsc::channel(QUEUE_MAX);
     // A member begins its answer with the first renewal.
     let _ = requests.try_send(pb::LeaseKeepAliveRequest { id: first.id });
-    waiting.entry(first.id).or_default().push(first.answer);
+    waiting.entry(first.id).or_default().push(first.reply);
     let body = Mutex::new(Some(body));
-    let opened = upstream.ask(false, |channel| {
+    let opened = upstream.call(false, |channel| {
         let body = body.lock().unwrap_or_else(PoisonError::into_inner).take();
         let body = body.expect("a stream is opened once");
-        let request = caller.asks(ReceiverStream::new(body));
+        let request = caller.request(ReceiverStream::new(body));
         let mut leases = upstream.lease(channel);
         async move { leases.lease_keep_alive(request).await }
     });
-    let ended = match opened.await {
-        Ok(answers) => exchange(answers.into_inner(), &requests, &mut asked, &mut waiting).await,
+    let error = match opened.await {
+        Ok(responses) => {
+            exchange(responses.into_inner(), &requests, &mut queue, &mut waiting).await
+        }
         Err(status) => status,
     };
-    asked.close();
-    while let Ok(late) = asked.try_recv() {
-        waiting.entry(late.id).or_default().push(late.answer);
+    queue.close();
+    while let Ok(late) = queue.try_recv() {
+        waiting.entry(late.id).or_default().push(late.reply);
     }
-    for answer in waiting.into_values().flatten() {
-        let _ = answer.send(Err(ended.clone()));
+    for reply in waiting.into_values().flatten() {
+        let _ = reply.send(Err(error.clone()));
     }
 }
 
 /// Until the stream ends: why it did.
 async fn exchange(
-    mut answers: Streaming<pb::LeaseKeepAliveResponse>,
+    mut responses: Streaming<pb::LeaseKeepAliveResponse>,
     requests: &mpsc::Sender<pb::LeaseKeepAliveRequest>,
-    asked: &mut mpsc::Receiver<Asked>,
-    waiting: &mut HashMap<i64, Vec<oneshot::Sender<Answer>>>,
+    queue: &mut mpsc::Receiver<PendingRenewal>,
+    waiting: &mut HashMap<i64, Vec<oneshot::Sender<KeepAliveResult>>>,
 ) -> Status {
     loop {
         tokio::select! {
-            answer = answers.message() => match answer {
-                Ok(Some(answer)) => {
-                    for waits in waiting.remove(&answer.id).unwrap_or_default() {
-                        let _ = waits.send(Ok(answer));
+            reply = responses.message() => match reply {
+                Ok(Some(reply)) => {
+                    for waiter in waiting.remove(&reply.id).unwrap_or_default() {
+                        let _ = waiter.send(Ok(reply));
                     }
                 }
                 Ok(None) => {
@@ -145,17 +147,17 @@ async fn exchange(
                 }
                 Err(status) => return status,
             },
-            next = asked.recv() => {
-                let Some(Asked { id, answer }) = next else {
+            next = queue.recv() => {
+                let Some(PendingRenewal { id, reply }) = next else {
                     return Status::unavailable("the proxy is shutting down");
                 };
-                let all = waiting.entry(id).or_default();
-                all.push(answer);
-                if all.len() == 1 && requests.send(pb::LeaseKeepAliveRequest { id }).await.is_err() {
+                let waiters = waiting.entry(id).or_default();
+                waiters.push(reply);
+                if waiters.len() == 1 && requests.send(pb::LeaseKeepAliveRequest { id }).await.is_err() {
                     return Status::unavailable("the upstream lease keep-alive stream was closed");
                 }
             }
-            () = tokio::time::sleep(IDLE_MAX) => {
+            () = tokio::time::sleep(IDLE_TIMEOUT) => {
                 return Status::unavailable("closed the idle upstream lease keep-alive stream");
             }
         }
@@ -168,57 +170,57 @@ impl Lease for LeaseProxy {
         &self,
         request: Request<pb::LeaseGrantRequest>,
     ) -> Result<Response<pb::LeaseGrantResponse>, Status> {
-        let caller = Caller::of(request.metadata());
+        let caller = Caller::from_metadata(request.metadata());
         let message = request.into_inner();
-        let answered = self.upstream.ask(false, |channel| {
-            let request = caller.asks(message);
+        let pending = self.upstream.call(false, |channel| {
+            let request = caller.request(message);
             let mut leases = self.upstream.lease(channel);
             async move { leases.lease_grant(request).await }
         });
-        answered.await
+        pending.await
     }
 
     async fn lease_revoke(
         &self,
         request: Request<pb::LeaseRevokeRequest>,
     ) -> Result<Response<pb::LeaseRevokeResponse>, Status> {
-        let caller = Caller::of(request.metadata());
+        let caller = Caller::from_metadata(request.metadata());
         let message = request.into_inner();
-        let answered = self.upstream.ask(false, |channel| {
-            let request = caller.asks(message);
+        let pending = self.upstream.call(false, |channel| {
+            let request = caller.request(message);
             let mut leases = self.upstream.lease(channel);
             async move { leases.lease_revoke(request).await }
         });
-        answered.await
+        pending.await
     }
 
-    type LeaseKeepAliveStream = Pin<Box<dyn Stream<Item = Answer> + Send>>;
+    type LeaseKeepAliveStream = Pin<Box<dyn Stream<Item = KeepAliveResult> + Send>>;
 
     async fn lease_keep_alive(
         &self,
         request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
-        let caller = Caller::of(request.metadata());
+        let caller = Caller::from_metadata(request.metadata());
         let renewals = self.renewals.clone();
-        let answers = request.into_inner().map(move |renewal| {
+        let responses = request.into_inner().map(move |renewal| {
             let (renewals, caller) = (renewals.clone(), caller.clone());
             async move { renewals.renew(caller, renewal?.id).await }
         });
-        Ok(Response::new(Box::pin(answers.buffered(UNDER_WAY_MAX))))
+        Ok(Response::new(Box::pin(responses.buffered(IN_FLIGHT_MAX))))
     }
 
     async fn lease_time_to_live(
         &self,
         request: Request<pb::LeaseTimeToLiveRequest>,
     ) -> Result<Response<pb::LeaseTimeToLiveResponse>, Status> {
-        let caller = Caller::of(request.metadata());
+        let caller = Caller::from_metadata(request.metadata());
         let message = request.into_inner();
-        let answered = self.upstream.ask(true, |channel| {
-            let request = caller.asks(message);
+        let pending = self.upstream.call(true, |channel| {
+            let request = caller.request(message);
             let mut leases = self.upstream.lease(channel);
             async move { leases.lease_time_to_live(request).await }
         });
-        let mut response = answered.await?;
+        let mut response = pending.await?;
         self.namespace.strip_keys(&mut response.get_mut().keys);
         Ok(response)
     }
@@ -227,12 +229,12 @@ impl Lease for LeaseProxy {
         &self,
         request: Request<pb::LeaseLeasesRequest>,
     ) -> Result<Response<pb::LeaseLeasesResponse>, Status> {
-        let caller = Caller::of(request.metadata());
-        let answered = self.upstream.ask(true, |channel| {
-            let request = caller.asks(pb::LeaseLeasesRequest {});
+        let caller = Caller::from_metadata(request.metadata());
+        let pending = self.upstream.call(true, |channel| {
+            let request = caller.request(pb::LeaseLeasesRequest {});
             let mut leases = self.upstream.lease(channel);
             async move { leases.lease_leases(request).await }
         });
-        answered.await
+        pending.await
     }
 }

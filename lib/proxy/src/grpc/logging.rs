@@ -26,15 +26,15 @@ use quorate_net::grpc::messages::{FRAME_HEADER_BYTES, descriptors, find_method, 
 const MESSAGE_BYTES_MAX: usize = 64 << 10;
 
 /// Fields that no log may have. A backup (`blob`) is among them for the hashes of all passwords in it.
-const SECRETS: [&str; 4] = ["password", "hashedPassword", "token", "blob"];
+const SECRET_FIELDS: [&str; 4] = ["password", "hashedPassword", "token", "blob"];
 
 /// Knows all calls and their messages.
 #[derive(Debug)]
-pub(super) struct Logging {
+pub(super) struct MessageLogger {
     descriptors: DescriptorPool,
 }
 
-impl Logging {
+impl MessageLogger {
     pub(super) fn new() -> Self {
         Self {
             descriptors: descriptors(),
@@ -71,10 +71,10 @@ impl LoggedCall {
 
     /// The same response; its messages are logged as they are sent, or at once why there is none.
     pub(super) fn response(&self, response: Response<Body>) -> Response<Body> {
-        if let Some(refused) = Status::from_header_map(response.headers())
-            && refused.code() != Code::Ok
+        if let Some(status) = Status::from_header_map(response.headers())
+            && status.code() != Code::Ok
         {
-            self.log_response("", Some(refused.message()));
+            self.log_response("", Some(status.message()));
         }
         response.map(|body| self.body(body, Direction::Response))
     }
@@ -88,7 +88,7 @@ impl LoggedCall {
             body,
             call: self.clone(),
             direction,
-            messages: Messages::new(descriptor),
+            messages: MessageDecoder::new(descriptor),
         })
     }
 
@@ -122,7 +122,7 @@ struct LoggedBody {
     body: Body,
     call: LoggedCall,
     direction: Direction,
-    messages: Messages,
+    messages: MessageDecoder,
 }
 
 impl http_body::Body for LoggedBody {
@@ -158,7 +158,7 @@ impl http_body::Body for LoggedBody {
 
 /// Finds the messages in the bytes of a body.
 #[derive(Debug)]
-struct Messages {
+struct MessageDecoder {
     descriptor: MessageDescriptor,
     /// The beginning of a message that has not come whole; empty while one is skipped.
     buffer: BytesMut,
@@ -166,7 +166,7 @@ struct Messages {
     bytes_to_skip: usize,
 }
 
-impl Messages {
+impl MessageDecoder {
     fn new(descriptor: MessageDescriptor) -> Self {
         Self {
             descriptor,
@@ -179,10 +179,10 @@ impl Messages {
     fn read(&mut self, bytes: &[u8]) -> Vec<String> {
         let mut contents = Vec::new();
         // In pieces, since a long message that comes at once must not be copied only to be skipped.
-        for piece in bytes.chunks(MESSAGE_BYTES_MAX) {
-            let skipped = self.bytes_to_skip.min(piece.len());
+        for chunk in bytes.chunks(MESSAGE_BYTES_MAX) {
+            let skipped = self.bytes_to_skip.min(chunk.len());
             self.bytes_to_skip -= skipped;
-            self.buffer.extend_from_slice(&piece[skipped..]);
+            self.buffer.extend_from_slice(&chunk[skipped..]);
             while let Some(content) = self.take() {
                 contents.push(content);
             }
@@ -218,7 +218,7 @@ fn length_text(length: usize) -> String {
 /// A message without its secrets, in the protocol's own mapping to JSON; nothing if it is malformed.
 fn json(descriptor: MessageDescriptor, message: BytesMut) -> Option<String> {
     let mut message = DynamicMessage::decode(descriptor, message).ok()?;
-    for name in SECRETS {
+    for name in SECRET_FIELDS {
         message.clear_field_by_name(name);
     }
     serde_json::to_string(&message).ok()
@@ -234,7 +234,7 @@ mod tests {
 
     fn call(path: &str) -> LoggedCall {
         let peer = SocketAddr::from(([127, 0, 0, 1], 1));
-        let call = Logging::new().find_call(path, peer);
+        let call = MessageLogger::new().find_call(path, peer);
         call.expect("there is such a call")
     }
 
@@ -252,25 +252,25 @@ mod tests {
         }
     }
 
-    fn puts() -> Messages {
-        Messages::new(call("/etcdserverpb.KV/Put").method.input())
+    fn puts() -> MessageDecoder {
+        MessageDecoder::new(call("/etcdserverpb.KV/Put").method.input())
     }
 
     const PUT: &str = r#"{"key":"Zm9v","value":"YmFy"}"#;
 
     #[test]
-    fn messages_are_found_however_their_bytes_are_cut() {
+    fn messages_are_decoded_across_any_chunk_boundary() {
         let bytes = [frame(&put(b"bar".to_vec())), frame(&put(Vec::new()))].concat();
         for size in 1..=bytes.len() {
             let mut messages = puts();
-            let pieces = bytes.chunks(size);
-            let contents: Vec<_> = pieces.flat_map(|piece| messages.read(piece)).collect();
+            let chunks = bytes.chunks(size);
+            let contents: Vec<_> = chunks.flat_map(|chunk| messages.read(chunk)).collect();
             assert_eq!(contents, [PUT, r#"{"key":"Zm9v"}"#], "{size} at once");
         }
     }
 
     #[test]
-    fn of_what_is_long_compressed_or_malformed_the_length_is_logged() {
+    fn large_compressed_and_malformed_messages_log_only_their_length() {
         let long = frame(&put(vec![0; 3 * MESSAGE_BYTES_MAX]));
         let length = long.len() - FRAME_HEADER_BYTES;
         let (compressed, malformed) = ([1, 0, 0, 0, 2, 7, 7], [0, 0, 0, 0, 1, 7]);
@@ -279,8 +279,8 @@ mod tests {
         for size in [1, 1000, MESSAGE_BYTES_MAX, bytes.len()] {
             let mut messages = puts();
             let mut contents = Vec::new();
-            for piece in bytes.chunks(size) {
-                contents.extend(messages.read(piece));
+            for chunk in bytes.chunks(size) {
+                contents.extend(messages.read(chunk));
                 assert!(messages.buffer.len() <= FRAME_HEADER_BYTES + MESSAGE_BYTES_MAX);
             }
             let expected = [&format!("{length} bytes"), "2 bytes", "1 bytes", PUT];
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_look_as_etcd_logs_them() {
+    fn json_matches_etcd() {
         let header = pb::ResponseHeader {
             cluster_id: 3_586_811_377_195_397_337,
             member_id: 7_616_583_982_444_832_909,
@@ -315,19 +315,19 @@ mod tests {
         let range_call = call("/etcdserverpb.KV/Range").method;
         let grant_call = call("/etcdserverpb.Lease/LeaseGrant").method;
         assert_eq!(
-            Messages::new(range_call.output()).read(&frame(&range)),
+            MessageDecoder::new(range_call.output()).read(&frame(&range)),
             [
                 r#"{"header":{"clusterId":"3586811377195397337","memberId":"7616583982444832909","revision":"2","raftTerm":"2"},"kvs":[{"key":"Zm9v","createRevision":"2","modRevision":"2","version":"1","value":"YmFy"}],"count":"1"}"#
             ]
         );
         assert_eq!(
-            Messages::new(grant_call.input()).read(&frame(&grant)),
+            MessageDecoder::new(grant_call.input()).read(&frame(&grant)),
             [r#"{"TTL":"100"}"#]
         );
     }
 
     #[test]
-    fn secrets_are_left_out() {
+    fn secrets_are_redacted() {
         let (name, secret) = ("alice".to_owned(), "secret".to_owned());
         let login = pb::AuthenticateRequest {
             name: name.clone(),
@@ -362,12 +362,12 @@ mod tests {
             (auth("Authenticate").output(), frame(&token), "{}"),
             (snapshot.output(), frame(&backup), "{}"),
         ] {
-            assert_eq!(Messages::new(descriptor).read(&frame), [expected]);
+            assert_eq!(MessageDecoder::new(descriptor).read(&frame), [expected]);
         }
     }
 
     #[tokio::test]
-    async fn a_body_passes_as_it_is() {
+    async fn body_is_forwarded_unchanged() {
         let bytes = Bytes::from(frame(&put(b"bar".to_vec())));
         let mut trailers = http::HeaderMap::new();
         trailers.insert("grpc-status", http::HeaderValue::from_static("0"));

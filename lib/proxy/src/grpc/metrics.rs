@@ -7,15 +7,15 @@ use super::cache::Cache;
 
 /// Goes up, and for what is there now also down.
 #[derive(Debug, Default)]
-pub(super) struct Number(AtomicU64);
+pub(super) struct Metric(AtomicU64);
 
-impl Number {
+impl Metric {
     pub(super) fn increment(&self) {
         self.add(1);
     }
 
-    pub(super) fn add(&self, more: u64) {
-        self.0.fetch_add(more, Ordering::Relaxed);
+    pub(super) fn add(&self, amount: u64) {
+        self.0.fetch_add(amount, Ordering::Relaxed);
     }
 
     pub(super) fn decrement(&self) {
@@ -30,12 +30,12 @@ impl Number {
 /// All of them.
 #[derive(Debug, Default)]
 pub(super) struct Metrics {
-    pub(super) cache_hits: Number,
-    pub(super) cache_misses: Number,
+    pub(super) cache_hits: Metric,
+    pub(super) cache_misses: Metric,
     /// Events that were sent to a client without having been fetched for it.
-    pub(super) events_coalesced: Number,
+    pub(super) events_coalesced: Metric,
     /// Watchers that share the stream of another one now.
-    pub(super) watchers_coalesced: Number,
+    pub(super) watchers_coalesced: Metric,
 }
 
 impl Metrics {

@@ -12,15 +12,15 @@
 mod cache;
 mod cluster;
 mod command_line;
-mod door;
+mod http_endpoints;
 mod hub;
 mod kv;
 mod lease;
 mod logging;
 mod metrics;
+mod monotonic_reads;
 mod namespace;
-mod order;
-mod pages;
+mod router;
 mod upstream;
 mod watch;
 
@@ -45,17 +45,17 @@ use tonic::codec::CompressionEncoding::Gzip;
 use tracing::{info, warn};
 
 use self::cache::Cache;
-use self::cluster::Members;
+use self::cluster::ProxyRegistry;
 pub(super) use self::command_line::FLAGS;
-use self::door::House;
+use self::http_endpoints::HttpEndpoints;
 use self::hub::Hub;
 use self::kv::KvProxy;
-use self::lease::{LeaseProxy, Renewals};
-use self::logging::Logging;
+use self::lease::{KeepAliveCoalescer, LeaseProxy};
+use self::logging::MessageLogger;
 use self::metrics::Metrics;
+use self::monotonic_reads::MonotonicReads;
 use self::namespace::Namespace;
-use self::order::Order;
-use self::pages::Pages;
+use self::router::ProxyServices;
 use self::upstream::Upstream;
 use self::watch::WatchProxy;
 use crate::{discovery, listener};
@@ -92,13 +92,13 @@ async fn serve(values: &Arguments, arguments: &[String]) -> Result<(), String> {
     let listener = listener::bind(listen).map_err(|error| failed(listen, error))?;
     info!(address = listen, "listening for gRPC proxy client requests");
     let endpoints = discovery::endpoints(values).await?;
-    let house = Arc::new(furnish(values, &endpoints, arguments)?);
-    if let Some(order) = &house.order {
-        order.begin().await;
+    let services = Arc::new(build_services(values, &endpoints, arguments)?);
+    if let Some(order) = &services.order {
+        order.initialize().await;
     }
-    let interval = values.wait("endpoints-auto-sync-interval");
+    let interval = values.duration("endpoints-auto-sync-interval");
     if !interval.is_zero() {
-        tokio::spawn(house.upstream.clone().follow(interval));
+        tokio::spawn(services.upstream.clone().auto_sync(interval));
     }
     // The metrics listener has its own share, so that clients cannot lock out probes.
     let descriptors = listener::client_descriptors();
@@ -116,16 +116,22 @@ async fn serve(values: &Arguments, arguments: &[String]) -> Result<(), String> {
         let tls = tls.clone().filter(|_| !is_plain);
         info!("gRPC proxy server metrics URL serving");
         let limit = ConnectionLimit::new("metrics", metrics_max);
-        tokio::spawn(door::serve(Arc::clone(&house), listener, limit, tls, false));
+        tokio::spawn(router::serve(
+            Arc::clone(&services),
+            listener,
+            limit,
+            tls,
+            false,
+        ));
     }
-    if !house.members.prefix.is_empty() {
+    if !services.members.prefix.is_empty() {
         let ttl = values.int("resolver-ttl");
-        tokio::spawn(house.members.clone().register(ttl));
+        tokio::spawn(services.members.clone().register(ttl));
     }
     info!(address = listen, "started gRPC proxy");
     notify::ready();
     let limit = ConnectionLimit::new("client", descriptors - metrics_max);
-    door::serve(house, listener, limit, tls, true).await;
+    router::serve(services, listener, limit, tls, true).await;
     Ok(())
 }
 
@@ -136,11 +142,11 @@ fn bytes_max(values: &Arguments, name: &str, default: usize) -> usize {
 }
 
 /// Everything that is served, around one client of the members.
-fn furnish(
+fn build_services(
     values: &Arguments,
     endpoints: &[String],
     arguments: &[String],
-) -> Result<House, String> {
+) -> Result<ProxyServices, String> {
     let info = client_tls(values);
     let defaults = Config::default();
     let send_bytes_max = bytes_max(values, "max-send-bytes", defaults.request_bytes_max);
@@ -154,16 +160,16 @@ fn furnish(
         response_bytes_max: receive_bytes_max,
         ..defaults
     };
-    let interval = values.wait("dial-keepalive-time");
+    let interval = values.duration("dial-keepalive-time");
     if !interval.is_zero() {
-        config.keep_alive = Some((interval, values.wait("dial-keepalive-timeout")));
+        config.keep_alive = Some((interval, values.duration("dial-keepalive-timeout")));
     }
     let mut metrics_tls = None;
     if let Some(info) = &info {
-        check_nameless(&info.cert_file)?;
+        check_no_common_name(&info.cert_file)?;
         config.security = Security::tls(info).map_err(|error| error.to_string())?;
         let tls = ClientTls::new(info).map_err(|error| error.to_string())?;
-        metrics_tls = Some(tls.offering(&["http/1.1"]));
+        metrics_tls = Some(tls.with_alpn_protocols(&["http/1.1"]));
         info!("tls-info" = %info, "gRPC proxy client TLS");
     }
     let client = |config: &Config| Client::new(config.clone()).map_err(|error| error.to_string());
@@ -171,7 +177,7 @@ fn furnish(
     let (cache, metrics) = (Arc::new(Cache::default()), Arc::new(Metrics::default()));
     let namespace = Namespace::new(values.text("namespace"));
     let is_ordered = values.is_set("experimental-serializable-ordering");
-    let order = is_ordered.then(|| Arc::new(Order::new(upstream.clone())));
+    let order = is_ordered.then(|| Arc::new(MonotonicReads::new(upstream.clone())));
     let hub = Hub::new(upstream.clone(), Arc::clone(&metrics));
     let kv = KvProxy {
         upstream: upstream.clone(),
@@ -187,9 +193,9 @@ fn furnish(
     let lease = LeaseProxy {
         upstream: upstream.clone(),
         namespace,
-        renewals: Renewals::new(upstream.clone()),
+        renewals: KeepAliveCoalescer::new(upstream.clone()),
     };
-    Ok(House {
+    Ok(ProxyServices {
         kv: KvServer::new(kv)
             .max_decoding_message_size(REQUEST_BYTES_MAX)
             .accept_compressed(Gzip)
@@ -202,7 +208,7 @@ fn furnish(
             .max_decoding_message_size(REQUEST_BYTES_MAX)
             .accept_compressed(Gzip)
             .send_compressed(Gzip),
-        members: Members {
+        members: ProxyRegistry {
             own_address: values.text("advertise-client-url").to_owned(),
             // As etcd's, a proxy writes itself where its clients write.
             prefix: match values.text("resolver-prefix") {
@@ -216,23 +222,23 @@ fn furnish(
         order,
         logging: values
             .is_set("experimental-enable-grpc-logging")
-            .then(Logging::new),
-        pages: Pages {
+            .then(MessageLogger::new),
+        http: HttpEndpoints {
             upstream,
             hub,
             cache,
             metrics,
-            profiled: values.is_set("enable-pprof").then(|| arguments.to_vec()),
+            pprof_arguments: values.is_set("enable-pprof").then(|| arguments.to_vec()),
             tls: metrics_tls,
-            asked: AtomicUsize::new(0),
-            fetches: Semaphore::new(pages::FETCHES_MAX),
+            next_member: AtomicUsize::new(0),
+            fetches: Semaphore::new(http_endpoints::FETCHES_MAX),
         },
         streams_max: u32::try_from(values.uint("max-concurrent-streams"))
             .unwrap_or(STREAMS_MAX)
             .min(STREAMS_MAX),
-        keepalive_interval: Some(values.wait("grpc-keepalive-interval"))
+        keepalive_interval: Some(values.duration("grpc-keepalive-interval"))
             .filter(|interval| !interval.is_zero()),
-        keepalive_timeout: match values.wait("grpc-keepalive-timeout") {
+        keepalive_timeout: match values.duration("grpc-keepalive-timeout") {
             Duration::ZERO => FOREVER,
             timeout => timeout,
         },
@@ -240,7 +246,7 @@ fn furnish(
 }
 
 /// A certificate that names a user would lend that user's name to every client of the proxy.
-fn check_nameless(cert_file: &str) -> Result<(), String> {
+fn check_no_common_name(cert_file: &str) -> Result<(), String> {
     if cert_file.is_empty() {
         return Ok(());
     }
@@ -273,9 +279,9 @@ fn client_tls(values: &Arguments) -> Option<TlsInfo> {
              certificates. This option should be enabled only for testing purposes."
         );
     }
-    let is_asked =
+    let is_configured =
         !info.is_empty() || !info.trusted_ca_file.is_empty() || info.insecure_skip_verify;
-    is_asked.then_some(info)
+    is_configured.then_some(info)
 }
 
 /// How clients speak to the proxy; in plain text if nothing is said of it.
@@ -294,8 +300,8 @@ fn server_tls(values: &Arguments) -> Result<Option<ServerTls>, String> {
         let listen = values.text("listen-addr");
         let host = listen.rsplit_once(':').map_or(listen, |(host, _)| host);
         let years = values.uint("self-signed-cert-validity");
-        let made = self_signed::certificate(&directory, &[host.to_owned()], years);
-        info = made.map_err(|error| error.to_string())?;
+        let generated = self_signed::certificate(&directory, &[host.to_owned()], years);
+        info = generated.map_err(|error| error.to_string())?;
     }
     info.crl_file = values.text("client-crl-file").to_owned();
     info.cipher_suites = values.list("listen-cipher-suites");
@@ -318,7 +324,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_certificate_that_names_a_user_is_not_shown_to_members() {
+    fn client_certificate_with_a_common_name_is_rejected() {
         let directory = tempfile::TempDir::new().expect("a directory");
         let write = |name: Option<&str>| {
             let mut parameters = rcgen::CertificateParams::default();
@@ -333,8 +339,8 @@ mod tests {
             std::fs::write(&path, certificate.pem()).expect("written");
             path.to_str().expect("it is text").to_owned()
         };
-        assert_eq!(check_nameless(&write(None)), Ok(()));
-        let refused = check_nameless(&write(Some("alice"))).expect_err("it has a name");
-        assert!(refused.starts_with("cert has non empty Common Name (alice): "));
+        assert_eq!(check_no_common_name(&write(None)), Ok(()));
+        let error = check_no_common_name(&write(Some("alice"))).expect_err("it has a name");
+        assert!(error.starts_with("cert has non empty Common Name (alice): "));
     }
 }

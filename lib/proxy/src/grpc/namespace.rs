@@ -9,7 +9,7 @@ use quorate_proto::etcdserverpb::response_op::Response as Answered;
 use quorate_proto::mvccpb::{Event, KeyValue};
 
 /// The range end that means "to the last key".
-const TO_THE_LAST: &[u8] = b"\0";
+const OPEN_RANGE_END: &[u8] = b"\0";
 
 /// A prefix; cheap to clone.
 #[derive(Clone, Debug, Default)]
@@ -30,7 +30,7 @@ impl Namespace {
                 *last += 1;
                 Bytes::from(end)
             }
-            None => Bytes::from_static(TO_THE_LAST),
+            None => Bytes::from_static(OPEN_RANGE_END),
         };
         Self {
             prefix: Bytes::copy_from_slice(prefix.as_bytes()),
@@ -38,54 +38,54 @@ impl Namespace {
         }
     }
 
-    pub(super) fn is_everything(&self) -> bool {
+    pub(super) fn is_root(&self) -> bool {
         self.prefix.is_empty()
     }
 
-    fn key(&self, key: &mut Bytes) {
-        let mut whole = BytesMut::with_capacity(self.prefix.len() + key.len());
-        whole.extend_from_slice(&self.prefix);
-        whole.extend_from_slice(key);
-        *key = whole.freeze();
+    fn prefix_key(&self, key: &mut Bytes) {
+        let mut prefixed = BytesMut::with_capacity(self.prefix.len() + key.len());
+        prefixed.extend_from_slice(&self.prefix);
+        prefixed.extend_from_slice(key);
+        *key = prefixed.freeze();
     }
 
     /// Moves a range below the prefix.
-    pub(super) fn range(&self, key: &mut Bytes, range_end: &mut Bytes) {
-        if self.is_everything() {
+    pub(super) fn prefix_range(&self, key: &mut Bytes, range_end: &mut Bytes) {
+        if self.is_root() {
             return;
         }
-        self.key(key);
-        if range_end.as_ref() == TO_THE_LAST {
+        self.prefix_key(key);
+        if range_end.as_ref() == OPEN_RANGE_END {
             *range_end = self.end.clone();
         } else if !range_end.is_empty() {
-            self.key(range_end);
+            self.prefix_key(range_end);
         }
     }
 
-    pub(super) fn put(&self, request: &mut pb::PutRequest) {
-        if !self.is_everything() {
-            self.key(&mut request.key);
+    pub(super) fn prefix_put(&self, request: &mut pb::PutRequest) {
+        if !self.is_root() {
+            self.prefix_key(&mut request.key);
         }
     }
 
     /// Moves a transaction with all that is nested in it below the prefix.
-    pub(super) fn txn(&self, request: &mut pb::TxnRequest) {
-        if self.is_everything() {
+    pub(super) fn prefix_txn(&self, request: &mut pb::TxnRequest) {
+        if self.is_root() {
             return;
         }
         for compare in &mut request.compare {
-            self.range(&mut compare.key, &mut compare.range_end);
+            self.prefix_range(&mut compare.key, &mut compare.range_end);
         }
         for operation in request.success.iter_mut().chain(&mut request.failure) {
             match &mut operation.request {
                 Some(Asked::RequestRange(range)) => {
-                    self.range(&mut range.key, &mut range.range_end)
+                    self.prefix_range(&mut range.key, &mut range.range_end)
                 }
-                Some(Asked::RequestPut(put)) => self.put(put),
+                Some(Asked::RequestPut(put)) => self.prefix_put(put),
                 Some(Asked::RequestDeleteRange(delete)) => {
-                    self.range(&mut delete.key, &mut delete.range_end);
+                    self.prefix_range(&mut delete.key, &mut delete.range_end);
                 }
-                Some(Asked::RequestTxn(txn)) => self.txn(txn),
+                Some(Asked::RequestTxn(txn)) => self.prefix_txn(txn),
                 None => {}
             }
         }
@@ -99,7 +99,7 @@ impl Namespace {
     }
 
     pub(super) fn strip_all<'a>(&self, kvs: impl IntoIterator<Item = &'a mut KeyValue>) {
-        if self.is_everything() {
+        if self.is_root() {
             return;
         }
         for kv in kvs {
@@ -138,23 +138,26 @@ impl Namespace {
 mod tests {
     use super::*;
 
-    fn moved(prefix: &str, key: &str, end: &str) -> (Bytes, Bytes) {
+    fn prefixed_range(prefix: &str, key: &str, end: &str) -> (Bytes, Bytes) {
         let mut key = Bytes::copy_from_slice(key.as_bytes());
         let mut end = Bytes::copy_from_slice(end.as_bytes());
-        Namespace::new(prefix).range(&mut key, &mut end);
+        Namespace::new(prefix).prefix_range(&mut key, &mut end);
         (key, end)
     }
 
     #[test]
-    fn ranges_stay_below_the_prefix() {
-        assert_eq!(moved("p/", "a", ""), ("p/a".into(), "".into()));
-        assert_eq!(moved("p/", "a", "c"), ("p/a".into(), "p/c".into()));
-        assert_eq!(moved("p/", "\0", "\0"), ("p/\0".into(), "p0".into()));
-        assert_eq!(moved("", "a", "\0"), ("a".into(), "\0".into()));
+    fn ranges_are_confined_to_the_prefix() {
+        assert_eq!(prefixed_range("p/", "a", ""), ("p/a".into(), "".into()));
+        assert_eq!(prefixed_range("p/", "a", "c"), ("p/a".into(), "p/c".into()));
+        assert_eq!(
+            prefixed_range("p/", "\0", "\0"),
+            ("p/\0".into(), "p0".into())
+        );
+        assert_eq!(prefixed_range("", "a", "\0"), ("a".into(), "\0".into()));
     }
 
     #[test]
-    fn the_end_of_a_prefix_is_the_key_after_all_that_have_it() {
+    fn range_end_is_the_successor_of_the_prefix() {
         let end = |prefix: &[u8]| {
             let text = String::from_utf8_lossy(prefix).into_owned();
             Namespace::new(&text).end
@@ -165,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn a_transaction_is_moved_with_all_that_is_in_it() {
+    fn nested_transactions_are_prefixed() {
         let put = pb::PutRequest {
             key: "k".into(),
             ..pb::PutRequest::default()
@@ -185,7 +188,7 @@ mod tests {
             failure: vec![operation(Asked::RequestTxn(inner))],
             ..pb::TxnRequest::default()
         };
-        Namespace::new("p/").txn(&mut outer);
+        Namespace::new("p/").prefix_txn(&mut outer);
         assert_eq!(outer.compare[0].key, "p/c");
         let Some(Asked::RequestTxn(inner)) = &outer.failure[0].request else {
             panic!("it was one");

@@ -20,10 +20,10 @@ use tower::{Service as _, ServiceExt as _};
 use tracing::{info, warn};
 
 /// What members look at in a call's metadata.
-const HANDED_ON: [&str; 4] = ["token", "authorization", "hasleader", "client-api-version"];
+const FORWARDED_METADATA: [&str; 4] = ["token", "authorization", "hasleader", "client-api-version"];
 
 /// How long members may take to say where they are.
-const SYNC_MAX: Duration = Duration::from_secs(5);
+const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The members; cheap to clone.
 #[derive(Clone, Debug)]
@@ -41,8 +41,8 @@ pub(super) struct Upstream {
 pub(super) struct Caller(Vec<(&'static str, Vec<u8>)>);
 
 impl Caller {
-    pub(super) fn of(metadata: &MetadataMap) -> Self {
-        let named = HANDED_ON.iter().filter_map(|name| {
+    pub(super) fn from_metadata(metadata: &MetadataMap) -> Self {
+        let named = FORWARDED_METADATA.iter().filter_map(|name| {
             let value = metadata.get(*name)?;
             Some((*name, value.as_bytes().to_vec()))
         });
@@ -50,7 +50,7 @@ impl Caller {
     }
 
     /// A request in this caller's name.
-    pub(super) fn asks<T>(&self, message: T) -> Request<T> {
+    pub(super) fn request<T>(&self, message: T) -> Request<T> {
         let mut headers = HeaderMap::new();
         for (name, value) in &self.0 {
             if let Ok(value) = http::HeaderValue::from_bytes(value) {
@@ -82,34 +82,34 @@ impl Upstream {
     }
 
     /// The next call goes to the next member.
-    pub(super) fn go_on(&self) {
-        self.client().go_on();
+    pub(super) fn next_member(&self) {
+        self.client().rotate_endpoint();
     }
 
     /// Asks the members where they are each time the interval has passed, and goes there.
-    pub(super) async fn follow(self, interval: Duration) {
+    pub(super) async fn auto_sync(self, interval: Duration) {
         loop {
             tokio::time::sleep(interval).await;
-            let followed = tokio::time::timeout(SYNC_MAX, self.sync()).await;
-            let late = || Err(Status::deadline_exceeded("context deadline exceeded"));
-            if let Err(status) = followed.unwrap_or_else(|_| late()) {
+            let synced = tokio::time::timeout(SYNC_TIMEOUT, self.sync()).await;
+            let timed_out = || Err(Status::deadline_exceeded("context deadline exceeded"));
+            if let Err(status) = synced.unwrap_or_else(|_| timed_out()) {
                 warn!(error = status.message(), "Auto sync endpoints failed.");
             }
         }
     }
 
     async fn sync(&self) -> Result<(), Status> {
-        let answered = self.ask(true, |channel| async move {
+        let pending = self.call(true, |channel| async move {
             let list = pb::MemberListRequest { linearizable: true };
             ClusterClient::new(channel).member_list(list).await
         });
-        let endpoints = listed(&answered.await?.into_inner().members);
+        let endpoints = serving_endpoints(&pending.await?.into_inner().members);
         let client = self.client();
         if endpoints.is_empty() || client.endpoints() == endpoints {
             return Ok(());
         }
-        let texts: Vec<_> = endpoints.iter().map(ToString::to_string).collect();
-        info!(endpoints = ?texts, "updated the endpoints from the member list");
+        let urls: Vec<_> = endpoints.iter().map(ToString::to_string).collect();
+        info!(endpoints = ?urls, "updated the endpoints from the member list");
         let client = client.with_endpoints(endpoints).map_err(unavailable)?;
         *self.client.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(client);
         Ok(())
@@ -128,10 +128,10 @@ impl Upstream {
     }
 
     /// Makes a call on the connection in use. What only reads goes on to other members while they are unavailable.
-    pub(super) async fn ask<T, F>(
+    pub(super) async fn call<T, F>(
         &self,
-        only_reads: bool,
-        call: impl Fn(Channel) -> F,
+        read_only: bool,
+        send: impl Fn(Channel) -> F,
     ) -> Result<Response<T>, Status>
     where
         F: Future<Output = Result<Response<T>, Status>>,
@@ -139,16 +139,16 @@ impl Upstream {
         let client = self.client();
         let mut attempts = client.endpoints().len();
         loop {
-            let (number, channel) = client.channel().await.map_err(unavailable)?;
+            let (endpoint_index, channel) = client.channel().await.map_err(unavailable)?;
             attempts -= 1;
-            match call(channel).await {
+            match send(channel).await {
                 Err(status) if status.code() == Code::Unavailable => {
-                    client.give_up(number).await;
-                    if !only_reads || attempts == 0 {
+                    client.discard_connection(endpoint_index).await;
+                    if !read_only || attempts == 0 {
                         return Err(status);
                     }
                 }
-                answered => return answered,
+                result => return result,
             }
         }
     }
@@ -163,7 +163,7 @@ impl Upstream {
 
     async fn try_forward(&self, request: HttpRequest<Body>) -> Result<HttpResponse<Body>, Status> {
         let client = self.client();
-        let (number, mut channel) = client.channel().await.map_err(unavailable)?;
+        let (endpoint_index, mut channel) = client.channel().await.map_err(unavailable)?;
         let (head, body) = request.into_parts();
         let mut call = HttpRequest::new(body);
         *call.method_mut() = head.method;
@@ -173,14 +173,14 @@ impl Upstream {
             Uri::try_from(path).map_err(|_| Status::internal("invalid request path"))?;
         *call.headers_mut() = head.headers;
         call.headers_mut().remove(http::header::HOST);
-        let answered = match channel.ready().await {
+        let result = match channel.ready().await {
             Ok(channel) => channel.call(call).await,
             Err(error) => Err(error),
         };
-        match answered {
+        match result {
             Ok(response) => Ok(response),
             Err(error) => {
-                client.give_up(number).await;
+                client.discard_connection(endpoint_index).await;
                 Err(Status::unavailable(error.to_string()))
             }
         }
@@ -188,7 +188,7 @@ impl Upstream {
 }
 
 /// Where members take calls; those that have not started yet and learners do not.
-fn listed(members: &[pb::Member]) -> Vec<Endpoint> {
+fn serving_endpoints(members: &[pb::Member]) -> Vec<Endpoint> {
     let members = members.iter();
     let serving = members.filter(|member| !member.name.is_empty() && !member.is_learner);
     let urls = serving.flat_map(|member| &member.client_urls);
@@ -205,7 +205,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn members_that_take_no_calls_are_no_endpoints() {
+    fn learners_and_unstarted_members_are_not_endpoints() {
         let member = |name: &str, is_learner, url: &str| pb::Member {
             name: name.to_owned(),
             is_learner,
@@ -218,7 +218,7 @@ mod tests {
             member("c", true, "http://c:3"),
             member("d", false, "nowhere"),
         ];
-        let endpoints = listed(&members);
+        let endpoints = serving_endpoints(&members);
         assert_eq!(endpoints, ["http://a:1".parse().expect("it is one")]);
     }
 }

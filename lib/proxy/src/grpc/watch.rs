@@ -16,18 +16,20 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status, Streaming};
 use tracing::warn;
 
-use super::hub::{Hub, RECONNECT_PAUSE, Refusal, Subscription, Told, Topic, is_lost};
+use super::hub::{
+    Hub, RECONNECT_DELAY, SubscribeError, Subscription, Topic, WatchUpdate, is_retryable,
+};
 use super::namespace::Namespace;
 use super::upstream::Caller;
 
 /// Answers of one stream that may wait for its client.
-const ANSWERS_WAITING_MAX: usize = 64;
+const RESPONSE_QUEUE_MAX: usize = 64;
 /// The id of a watcher that there is not.
-const NOBODY: i64 = -1;
+const INVALID_WATCH_ID: i64 = -1;
 /// An empty key is the first one there can be.
 const FIRST_KEY: &[u8] = b"\0";
 
-type Answers = mpsc::Sender<Result<pb::WatchResponse, Status>>;
+type ResponseSender = mpsc::Sender<Result<pb::WatchResponse, Status>>;
 
 /// The Watch service.
 #[derive(Clone, Debug)]
@@ -37,10 +39,10 @@ pub(super) struct WatchProxy {
 }
 
 /// One client's stream.
-struct Conversation {
+struct ClientStream {
     proxy: WatchProxy,
     caller: Caller,
-    answers: Answers,
+    responses: ResponseSender,
     watchers: Watchers,
     /// The id of the next watcher that asks for none.
     next_id: i64,
@@ -54,11 +56,11 @@ struct Watchers(HashMap<i64, JoinHandle<()>>);
 struct Watcher {
     proxy: WatchProxy,
     topic: Topic,
-    wanted: pb::WatchCreateRequest,
+    request: pb::WatchCreateRequest,
     id: i64,
     /// The first revision that it has not heard of.
-    next: i64,
-    answers: Answers,
+    next_revision: i64,
+    responses: ResponseSender,
 }
 
 impl Drop for Watchers {
@@ -77,24 +79,24 @@ impl Watch for WatchProxy {
         &self,
         request: Request<Streaming<pb::WatchRequest>>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        let (answers, stream) = mpsc::channel(ANSWERS_WAITING_MAX);
-        let conversation = Conversation {
+        let (responses, stream) = mpsc::channel(RESPONSE_QUEUE_MAX);
+        let client_stream = ClientStream {
             proxy: self.clone(),
-            caller: Caller::of(request.metadata()),
-            answers,
+            caller: Caller::from_metadata(request.metadata()),
+            responses,
             watchers: Watchers::default(),
             next_id: 0,
         };
-        tokio::spawn(conversation.hold(request.into_inner()));
+        tokio::spawn(client_stream.run(request.into_inner()));
         Ok(Response::new(ReceiverStream::new(stream)))
     }
 }
 
-impl Conversation {
+impl ClientStream {
     /// Answers one request after the other, so that creations are confirmed in their order.
-    async fn hold(mut self, mut requests: Streaming<pb::WatchRequest>) {
+    async fn run(mut self, mut requests: Streaming<pb::WatchRequest>) {
         while let Ok(Some(request)) = requests.message().await {
-            let heard = match request.request_union {
+            let sent = match request.request_union {
                 Some(RequestUnion::CreateRequest(create)) => self.create(create).await,
                 Some(RequestUnion::CancelRequest(cancel)) => self.cancel(cancel.watch_id).await,
                 Some(RequestUnion::ProgressRequest(_)) => {
@@ -103,94 +105,98 @@ impl Conversation {
                 }
                 None => Ok(()),
             };
-            if heard.is_err() {
+            if sent.is_err() {
                 return;
             }
         }
     }
 
-    async fn say(&self, response: pb::WatchResponse) -> Result<(), ()> {
-        self.answers.send(Ok(response)).await.map_err(drop)
+    async fn send(&self, response: pb::WatchResponse) -> Result<(), ()> {
+        self.responses.send(Ok(response)).await.map_err(drop)
     }
 
-    async fn create(&mut self, wanted: pb::WatchCreateRequest) -> Result<(), ()> {
+    async fn create(&mut self, create_request: pb::WatchCreateRequest) -> Result<(), ()> {
         let is_taken = |id: &i64| {
             let known = self.watchers.0.get(id);
             known.is_some_and(|watcher| !watcher.is_finished())
         };
-        if wanted.watch_id != 0 && is_taken(&wanted.watch_id) {
+        if create_request.watch_id != 0 && is_taken(&create_request.watch_id) {
             return self
-                .refuse("mvcc: duplicate watch ID provided on the WatchStream")
+                .reject("mvcc: duplicate watch ID provided on the WatchStream")
                 .await;
         }
-        let id = match wanted.watch_id {
+        let id = match create_request.watch_id {
             0 => (self.next_id..)
                 .find(|id| !is_taken(id))
                 .unwrap_or_default(),
             id => id,
         };
-        let (mut key, mut range_end) = (wanted.key.clone(), wanted.range_end.clone());
+        let (mut key, mut range_end) =
+            (create_request.key.clone(), create_request.range_end.clone());
         if key.is_empty() {
             key = FIRST_KEY.into();
         }
-        self.proxy.namespace.range(&mut key, &mut range_end);
+        self.proxy.namespace.prefix_range(&mut key, &mut range_end);
         let topic = Topic {
             caller: self.caller.clone(),
             key,
             range_end,
         };
-        let now = match self.proxy.hub.check(&topic).await {
+        let current_revision = match self.proxy.hub.authorize(&topic).await {
             Ok(header) => header.revision,
             Err(status) if status.code() == Code::Unavailable => return self.fail(status).await,
-            Err(status) => return self.refuse(status.message()).await,
+            Err(status) => return self.reject(status.message()).await,
         };
-        let subscribed = self.proxy.hub.subscribe(&topic, wanted.start_revision);
+        let subscribed = self
+            .proxy
+            .hub
+            .subscribe(&topic, create_request.start_revision);
         let subscription = match subscribed.await {
             Ok(subscription) => subscription,
-            Err(Refusal::Answer(refused)) => return self.say(*refused).await,
-            Err(Refusal::Failed(status)) => return self.fail(status).await,
+            Err(SubscribeError::Rejected(response)) => return self.send(*response).await,
+            Err(SubscribeError::Failed(status)) => return self.fail(status).await,
         };
-        if wanted.watch_id == 0 {
+        if create_request.watch_id == 0 {
             self.next_id = id + 1;
         }
         // What the client may have seen already is not told as new, though the broadcast has still to tell it.
         let mut header = subscription.header;
-        header.revision = header.revision.max(now);
-        self.say(pb::WatchResponse {
+        header.revision = header.revision.max(current_revision);
+        self.send(pb::WatchResponse {
             header: Some(header),
             watch_id: id,
             created: true,
             ..pb::WatchResponse::default()
         })
         .await?;
-        let next = match wanted.start_revision {
+        let next = match create_request.start_revision {
             0 => header.revision + 1,
             revision => revision,
         };
         let watcher = Watcher {
             proxy: self.proxy.clone(),
             topic,
-            wanted,
+            request: create_request,
             id,
-            next,
-            answers: self.answers.clone(),
+            next_revision: next,
+            responses: self.responses.clone(),
         };
         self.watchers
             .0
-            .insert(id, tokio::spawn(watcher.listen(subscription)));
+            .insert(id, tokio::spawn(watcher.run(subscription)));
         Ok(())
     }
 
     /// Ends the stream.
     async fn fail(&self, status: Status) -> Result<(), ()> {
-        let _ = self.answers.send(Err(status)).await;
+        let _ = self.responses.send(Err(status)).await;
         Err(())
     }
 
-    async fn refuse(&self, reason: &str) -> Result<(), ()> {
-        self.say(pb::WatchResponse {
+    async fn reject(&self, reason: &str) -> Result<(), ()> {
+        self.send(pb::WatchResponse {
             header: Some(pb::ResponseHeader::default()),
-            watch_id: NOBODY,
+            watch_id: INVALID_WATCH_ID,
             created: true,
             canceled: true,
             cancel_reason: reason.to_owned(),
@@ -205,11 +211,11 @@ impl Conversation {
         };
         watcher.abort();
         // Nothing is heard of it after this.
-        let ended_before = watcher.await.is_ok();
-        if ended_before {
+        let had_finished = watcher.await.is_ok();
+        if had_finished {
             return Ok(());
         }
-        self.say(pb::WatchResponse {
+        self.send(pb::WatchResponse {
             header: Some(pb::ResponseHeader::default()),
             watch_id: id,
             canceled: true,
@@ -221,74 +227,83 @@ impl Conversation {
 
 impl Watcher {
     /// Until the client or a member ends it.
-    async fn listen(mut self, mut subscription: Subscription) {
+    async fn run(mut self, mut subscription: Subscription) {
         loop {
-            let Some(told) = subscription.next().await else {
+            let Some(update) = subscription.next().await else {
                 drop(subscription);
                 subscription = loop {
-                    match self.proxy.hub.subscribe(&self.topic, self.next).await {
+                    match self
+                        .proxy
+                        .hub
+                        .subscribe(&self.topic, self.next_revision)
+                        .await
+                    {
                         Ok(subscription) => break subscription,
-                        Err(Refusal::Failed(status)) if is_lost(&status) => {
-                            tokio::time::sleep(RECONNECT_PAUSE).await;
+                        Err(SubscribeError::Failed(status)) if is_retryable(&status) => {
+                            tokio::time::sleep(RECONNECT_DELAY).await;
                         }
-                        Err(refusal) => return self.end(refusal).await,
+                        Err(error) => return self.send_error(error).await,
                     }
                 };
                 continue;
             };
-            let heard = match told {
-                Told::Events(response) => self.pass_on(&response).await,
-                Told::Progress(header) => self.progress(header).await,
-                Told::Canceled(response) => {
-                    let refusal = Refusal::Answer(Box::new((*response).clone()));
-                    return self.end(refusal).await;
+            let sent = match update {
+                WatchUpdate::Events(response) => self.send_events(&response).await,
+                WatchUpdate::Progress(header) => self.progress(header).await,
+                WatchUpdate::Canceled(response) => {
+                    let error = SubscribeError::Rejected(Box::new((*response).clone()));
+                    return self.send_error(error).await;
                 }
-                Told::Failed(status) => return self.end(Refusal::Failed(status)).await,
+                WatchUpdate::Failed(status) => {
+                    return self.send_error(SubscribeError::Failed(status)).await;
+                }
             };
-            if heard.is_err() {
+            if sent.is_err() {
                 return;
             }
-            if subscription.is_alone()
-                && let Some(shared) = self.proxy.hub.rejoin(&self.topic, self.next)
+            if subscription.is_dedicated()
+                && let Some(shared) = self.proxy.hub.rejoin(&self.topic, self.next_revision)
             {
                 subscription = shared;
             }
         }
     }
 
-    async fn pass_on(&mut self, response: &pb::WatchResponse) -> Result<(), ()> {
-        let wanted = response.events.iter().filter(|event| self.wants(event));
-        let mut events: Vec<_> = wanted.cloned().collect();
+    async fn send_events(&mut self, response: &pb::WatchResponse) -> Result<(), ()> {
+        let matching = response.events.iter().filter(|event| self.matches(event));
+        let mut events: Vec<_> = matching.cloned().collect();
         let last = response.events.last().and_then(|event| event.kv.as_ref());
-        self.next = self.next.max(last.map_or(0, |kv| kv.mod_revision + 1));
+        self.next_revision = self
+            .next_revision
+            .max(last.map_or(0, |kv| kv.mod_revision + 1));
         if events.is_empty() {
             return Ok(());
         }
-        if !self.wanted.prev_kv {
+        if !self.request.prev_kv {
             events.iter_mut().for_each(|event| event.prev_kv = None);
         }
         self.proxy.namespace.strip_events(&mut events);
-        let passed = pb::WatchResponse {
+        let response_out = pb::WatchResponse {
             header: response.header,
             watch_id: self.id,
             events,
             ..pb::WatchResponse::default()
         };
-        self.answers.send(Ok(passed)).await.map_err(drop)
+        self.responses.send(Ok(response_out)).await.map_err(drop)
     }
 
-    fn wants(&self, event: &Event) -> bool {
+    fn matches(&self, event: &Event) -> bool {
         let unwanted = match event.r#type() {
             EventType::Put => FilterType::Noput,
             EventType::Delete => FilterType::Nodelete,
         };
         let revision = event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
-        revision >= self.next && !self.wanted.filters.contains(&(unwanted as i32))
+        revision >= self.next_revision && !self.request.filters.contains(&(unwanted as i32))
     }
 
     async fn progress(&mut self, header: pb::ResponseHeader) -> Result<(), ()> {
-        self.next = self.next.max(header.revision + 1);
-        if !self.wanted.progress_notify {
+        self.next_revision = self.next_revision.max(header.revision + 1);
+        if !self.request.progress_notify {
             return Ok(());
         }
         let progress = pb::WatchResponse {
@@ -296,19 +311,19 @@ impl Watcher {
             watch_id: self.id,
             ..pb::WatchResponse::default()
         };
-        self.answers.send(Ok(progress)).await.map_err(drop)
+        self.responses.send(Ok(progress)).await.map_err(drop)
     }
 
     /// Passes on why there is no more; what is not about this watcher alone ends the stream.
-    async fn end(self, refusal: Refusal) {
-        let last = match refusal {
-            Refusal::Answer(mut response) => {
+    async fn send_error(self, error: SubscribeError) {
+        let last = match error {
+            SubscribeError::Rejected(mut response) => {
                 response.watch_id = self.id;
                 response.created = false;
                 Ok(*response)
             }
-            Refusal::Failed(status) => Err(status),
+            SubscribeError::Failed(status) => Err(status),
         };
-        let _ = self.answers.send(last).await;
+        let _ = self.responses.send(last).await;
     }
 }

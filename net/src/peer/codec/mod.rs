@@ -28,7 +28,7 @@ const KIND_DELTA: u8 = 1;
 const KIND_FULL: u8 = 2;
 
 /// Width of every length and number in a frame.
-const WORD: usize = 8;
+const U64_BYTES: usize = 8;
 
 /// etcd puts at most 1 MiB of entries into an append; an entry has at least four bytes.
 const DELTA_ENTRIES_MAX: u64 = 1 << 20;
@@ -57,7 +57,7 @@ impl Stream {
     /// Appends one message.
     pub fn encode(self, message: &Message, out: &mut BytesMut) {
         let size = message.encoded_len();
-        out.reserve(1 + WORD + size);
+        out.reserve(1 + U64_BYTES + size);
         if self == Self::MsgApp {
             out.put_u8(KIND_FULL);
         }
@@ -115,23 +115,23 @@ pub struct Decoder {
     /// The writer of the stream, likewise.
     remote: MemberId,
     /// What the last full frame set; nothing before it.
-    last: Option<Last>,
+    last: Option<LogPosition>,
     /// A delta frame that has not arrived whole.
-    delta: Option<Delta>,
+    delta: Option<PartialDelta>,
 }
 
 /// Where the log stood after the last append of a msgapp stream.
 #[derive(Clone, Copy, Debug)]
-struct Last {
+struct LogPosition {
     term: u64,
     index: u64,
 }
 
 /// A delta frame under way.
 #[derive(Debug)]
-struct Delta {
+struct PartialDelta {
     entries: Vec<Entry>,
-    missing: u64,
+    entries_left: u64,
     /// Encoded bytes so far, against the limit.
     bytes: u64,
 }
@@ -143,9 +143,9 @@ struct Delta {
 )]
 enum Step {
     /// More bytes are needed.
-    Starved,
+    Incomplete,
     /// A heartbeat, or a part of a frame.
-    Nothing,
+    Continue,
     Message(Message),
 }
 
@@ -173,8 +173,8 @@ impl Decoder {
                 Stream::MsgApp => self.step_msgapp(buffer)?,
             };
             match step {
-                Step::Starved => return Ok(()),
-                Step::Nothing => {}
+                Step::Incomplete => return Ok(()),
+                Step::Continue => {}
                 Step::Message(message) => out.push(message),
             }
         }
@@ -185,15 +185,15 @@ impl Decoder {
             return self.step_delta(delta, buffer);
         }
         match buffer.first().copied() {
-            None => Ok(Step::Starved),
+            None => Ok(Step::Incomplete),
             Some(KIND_HEARTBEAT) => {
                 buffer.advance(1);
-                Ok(Step::Nothing)
+                Ok(Step::Continue)
             }
             Some(KIND_FULL) => self.step_full(buffer),
             Some(KIND_DELTA) => {
-                let Some(count) = peek_word(buffer, 1) else {
-                    return Ok(Step::Starved);
+                let Some(count) = peek_u64(buffer, 1) else {
+                    return Ok(Step::Incomplete);
                 };
                 if count > DELTA_ENTRIES_MAX {
                     return Err(DecodeError::TooManyEntries(count));
@@ -201,21 +201,21 @@ impl Decoder {
                 if self.last.is_none() {
                     return Err(DecodeError::DeltaFirst);
                 }
-                buffer.advance(1 + WORD);
-                self.delta = Some(Delta {
+                buffer.advance(1 + U64_BYTES);
+                self.delta = Some(PartialDelta {
                     entries: Vec::new(),
-                    missing: count,
+                    entries_left: count,
                     bytes: 0,
                 });
-                Ok(Step::Nothing)
+                Ok(Step::Continue)
             }
             Some(kind) => Err(DecodeError::UnknownKind(kind)),
         }
     }
 
     fn step_full(&mut self, buffer: &mut BytesMut) -> Result<Step, DecodeError> {
-        let Some(body) = take_sized(buffer, 1)? else {
-            return Ok(Step::Starved);
+        let Some(body) = take_length_prefixed(buffer, 1)? else {
+            return Ok(Step::Incomplete);
         };
         let message: Message = decode(body)?;
         if message.r#type != i32::from(MessageType::MsgApp) {
@@ -225,7 +225,7 @@ impl Decoder {
             .entries
             .last()
             .map_or(message.index, |entry| entry.index);
-        self.last = Some(Last {
+        self.last = Some(LogPosition {
             term: message.term,
             index,
         });
@@ -233,28 +233,32 @@ impl Decoder {
     }
 
     /// Takes one more entry, or the commit index that ends the frame.
-    fn step_delta(&mut self, mut delta: Delta, buffer: &mut BytesMut) -> Result<Step, DecodeError> {
-        if delta.missing > 0 {
+    fn step_delta(
+        &mut self,
+        mut delta: PartialDelta,
+        buffer: &mut BytesMut,
+    ) -> Result<Step, DecodeError> {
+        if delta.entries_left > 0 {
             let before = buffer.len();
-            if let Some(body) = take_sized(buffer, 0)? {
+            if let Some(body) = take_length_prefixed(buffer, 0)? {
                 delta.bytes += (before - buffer.len()) as u64;
                 if delta.bytes > MESSAGE_BYTES_MAX {
                     return Err(DecodeError::TooLarge(delta.bytes));
                 }
                 delta.entries.push(decode(body)?);
-                delta.missing -= 1;
+                delta.entries_left -= 1;
                 self.delta = Some(delta);
-                return Ok(Step::Nothing);
+                return Ok(Step::Continue);
             }
-        } else if let Some(commit) = peek_word(buffer, 0) {
-            buffer.advance(WORD);
+        } else if let Some(commit) = peek_u64(buffer, 0) {
+            buffer.advance(U64_BYTES);
             return self.finish_delta(delta, commit);
         }
         self.delta = Some(delta);
-        Ok(Step::Starved)
+        Ok(Step::Incomplete)
     }
 
-    fn finish_delta(&mut self, delta: Delta, commit: u64) -> Result<Step, DecodeError> {
+    fn finish_delta(&mut self, delta: PartialDelta, commit: u64) -> Result<Step, DecodeError> {
         let last = self.last.as_mut().ok_or(DecodeError::DeltaFirst)?;
         let index = last.index;
         last.index = index
@@ -275,43 +279,46 @@ impl Decoder {
 }
 
 fn step_message(buffer: &mut BytesMut) -> Result<Step, DecodeError> {
-    let Some(body) = take_sized(buffer, 0)? else {
-        return Ok(Step::Starved);
+    let Some(body) = take_length_prefixed(buffer, 0)? else {
+        return Ok(Step::Incomplete);
     };
     let message: Message = decode(body)?;
-    let link = message.r#type == i32::from(MessageType::MsgHeartbeat)
+    let is_link_heartbeat = message.r#type == i32::from(MessageType::MsgHeartbeat)
         && message.from == 0
         && message.to == 0;
-    Ok(if link {
-        Step::Nothing
+    Ok(if is_link_heartbeat {
+        Step::Continue
     } else {
         Step::Message(message)
     })
 }
 
 /// The number at `offset`, if it has arrived.
-fn peek_word(buffer: &BytesMut, offset: usize) -> Option<u64> {
-    let bytes = buffer.get(offset..offset + WORD)?;
+fn peek_u64(buffer: &BytesMut, offset: usize) -> Option<u64> {
+    let bytes = buffer.get(offset..offset + U64_BYTES)?;
     Some(u64::from_be_bytes(
         bytes.try_into().expect("eight bytes were taken"),
     ))
 }
 
 /// Takes `offset` bytes, a length and as many bytes as it says, if all have arrived; returns the last part.
-fn take_sized(buffer: &mut BytesMut, offset: usize) -> Result<Option<bytes::Bytes>, DecodeError> {
-    let Some(size) = peek_word(buffer, offset) else {
+fn take_length_prefixed(
+    buffer: &mut BytesMut,
+    offset: usize,
+) -> Result<Option<bytes::Bytes>, DecodeError> {
+    let Some(size) = peek_u64(buffer, offset) else {
         return Ok(None);
     };
     if size > MESSAGE_BYTES_MAX {
         return Err(DecodeError::TooLarge(size));
     }
     let size = usize::try_from(size).map_err(|_| DecodeError::TooLarge(size))?;
-    let whole = offset + WORD + size;
-    if buffer.len() < whole {
-        buffer.reserve((whole - buffer.len()).min(BUFFER_STEP_BYTES));
+    let frame_bytes = offset + U64_BYTES + size;
+    if buffer.len() < frame_bytes {
+        buffer.reserve((frame_bytes - buffer.len()).min(BUFFER_STEP_BYTES));
         return Ok(None);
     }
-    buffer.advance(offset + WORD);
+    buffer.advance(offset + U64_BYTES);
     Ok(Some(buffer.split_to(size).freeze()))
 }
 

@@ -23,8 +23,8 @@ fn unhex(text: &str) -> Vec<u8> {
 fn decode(stream: Stream, bytes: &[u8], step: usize) -> Result<Vec<Message>, DecodeError> {
     let mut decoder = Decoder::new(stream, LOCAL, REMOTE);
     let (mut buffer, mut out) = (BytesMut::new(), Vec::new());
-    for piece in bytes.chunks(step.max(1)) {
-        buffer.extend_from_slice(piece);
+    for chunk in bytes.chunks(step.max(1)) {
+        buffer.extend_from_slice(chunk);
         decoder.decode(&mut buffer, &mut out)?;
     }
     Ok(out)
@@ -54,7 +54,7 @@ fn append(term: u64, log_term: u64, index: u64, commit: u64, entries: Vec<Entry>
 }
 
 #[test]
-fn etcds_heartbeats_are_written_and_skipped() {
+fn heartbeats_match_etcd_and_are_skipped() {
     let mut out = BytesMut::new();
     Stream::Message.encode_heartbeat(&mut out);
     assert_eq!(out.as_ref(), unhex("0000000000000002 0808"));
@@ -71,7 +71,7 @@ fn etcds_heartbeats_are_written_and_skipped() {
 }
 
 #[test]
-fn etcds_delta_frame_follows_its_full_frame() {
+fn etcd_delta_frame_decodes_after_full_frame() {
     let full = "02 0000000000000017 0803100218012002280230053a07100218062201584005";
     let delta = "01 0000000000000001 0000000000000007 10021807220159 0000000000000006";
     let bytes = unhex(&format!("{full}{delta}"));
@@ -98,7 +98,7 @@ fn an_empty_delta_is_an_append_without_entries() {
 }
 
 #[test]
-fn frames_that_cannot_be_right_end_the_stream() {
+fn malformed_frames_are_rejected() {
     let cases = [
         (Stream::Message, "ffffffffffffffff"),
         (Stream::Message, "0000000020000001"),
@@ -130,7 +130,7 @@ fn frames_that_cannot_be_right_end_the_stream() {
 }
 
 #[test]
-fn a_claimed_length_reserves_little() {
+fn declared_length_reserves_bounded_memory() {
     let mut decoder = Decoder::new(Stream::Message, LOCAL, REMOTE);
     let mut buffer = BytesMut::from(&MESSAGE_BYTES_MAX.to_be_bytes()[..]);
     decoder
@@ -191,21 +191,21 @@ fn check_round_trip(stream: Stream, messages: &[Message], step: usize) {
 
 proptest! {
     #[test]
-    fn messages_survive_the_message_stream(
+    fn message_stream_round_trips(
         messages in proptest::collection::vec(any_message(0..19i32), 0..6), step in 1..200usize
     ) {
         check_round_trip(Stream::Message, &messages, step);
     }
 
     #[test]
-    fn appends_survive_the_msgapp_stream(
+    fn msgapp_stream_round_trips(
         messages in proptest::collection::vec(any_message(Just(3)), 0..6), step in 1..200usize
     ) {
         check_round_trip(Stream::MsgApp, &messages, step);
     }
 
     #[test]
-    fn no_bytes_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200), step in 1..50usize, kind in 0..3u8) {
+    fn arbitrary_input_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..200), step in 1..50usize, kind in 0..3u8) {
         let _ = decode(Stream::Message, &bytes, step);
         let _ = decode(Stream::MsgApp, &bytes, step);
         // With a believable start.

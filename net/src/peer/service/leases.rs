@@ -11,7 +11,7 @@ use quorate_core::{LeaseId, RequestError};
 use quorate_proto::{decode, etcdserverpb as pb, leasepb};
 use tokio::time::timeout;
 
-use super::answers::{text, whole};
+use super::responses::{error_response, full_response};
 use super::{LocalNode, PeerBody, Service};
 use crate::peer::client::{CollectError, PROTOBUF, collect};
 use crate::peer::limits::{LEASE_APPLY_TIMEOUT, LEASE_REQUEST_BYTES_MAX};
@@ -23,47 +23,46 @@ impl<N: LocalNode> Service<N> {
         B::Error: std::fmt::Display,
     {
         if parts.method != Method::POST {
-            return text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed");
+            return error_response(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed");
         }
         let body = match collect(body, LEASE_REQUEST_BYTES_MAX).await {
             Ok(body) => body,
             Err(CollectError::TooLarge) => {
-                return text(StatusCode::PAYLOAD_TOO_LARGE, "request body too large");
+                return error_response(StatusCode::PAYLOAD_TOO_LARGE, "request body too large");
             }
             Err(CollectError::Stalled | CollectError::Broken(_)) => {
-                return text(StatusCode::BAD_REQUEST, "error reading body");
+                return error_response(StatusCode::BAD_REQUEST, "error reading body");
             }
         };
         let is_renewal = parts.uri.path() == "/leases";
-        let answered = if is_renewal {
+        let result = if is_renewal {
             self.lease_renew(body).await
         } else {
             self.lease_time_to_live(body).await
         };
-        match answered {
-            Ok(answer) => whole(StatusCode::OK, PROTOBUF, answer),
-            Err(LeaseRefusal::Malformed) => {
-                text(StatusCode::BAD_REQUEST, "error unmarshalling request")
+        match result {
+            Ok(response) => full_response(StatusCode::OK, PROTOBUF, response),
+            Err(LeaseError::Malformed) => {
+                error_response(StatusCode::BAD_REQUEST, "error unmarshalling request")
             }
-            Err(LeaseRefusal::Late) => {
-                let late = "waiting for node to catch up its applied index has timed out";
-                text(StatusCode::REQUEST_TIMEOUT, late)
+            Err(LeaseError::Timeout) => {
+                let message = "waiting for node to catch up its applied index has timed out";
+                error_response(StatusCode::REQUEST_TIMEOUT, message)
             }
-            Err(LeaseRefusal::Failed(RequestError::LeaseNotFound)) => {
-                text(StatusCode::NOT_FOUND, "lease not found")
+            Err(LeaseError::Failed(RequestError::LeaseNotFound)) => {
+                error_response(StatusCode::NOT_FOUND, "lease not found")
             }
-            Err(LeaseRefusal::Failed(error)) if is_renewal => {
-                text(StatusCode::BAD_REQUEST, error.message())
+            Err(LeaseError::Failed(error)) if is_renewal => {
+                error_response(StatusCode::BAD_REQUEST, error.message())
             }
-            Err(LeaseRefusal::Failed(error)) => {
-                text(StatusCode::INTERNAL_SERVER_ERROR, error.message())
+            Err(LeaseError::Failed(error)) => {
+                error_response(StatusCode::INTERNAL_SERVER_ERROR, error.message())
             }
         }
     }
 
-    async fn lease_renew(&self, body: Bytes) -> Result<Vec<u8>, LeaseRefusal> {
-        let request: pb::LeaseKeepAliveRequest =
-            decode(body).map_err(|_| LeaseRefusal::Malformed)?;
+    async fn lease_renew(&self, body: Bytes) -> Result<Vec<u8>, LeaseError> {
+        let request: pb::LeaseKeepAliveRequest = decode(body).map_err(|_| LeaseError::Malformed)?;
         let ttl = within_apply_timeout(self.node.lease_renew(LeaseId(request.id))).await?;
         Ok(pb::LeaseKeepAliveResponse {
             header: None,
@@ -73,40 +72,40 @@ impl<N: LocalNode> Service<N> {
         .encode_to_vec())
     }
 
-    async fn lease_time_to_live(&self, body: Bytes) -> Result<Vec<u8>, LeaseRefusal> {
+    async fn lease_time_to_live(&self, body: Bytes) -> Result<Vec<u8>, LeaseError> {
         let request: leasepb::LeaseInternalRequest =
-            decode(body).map_err(|_| LeaseRefusal::Malformed)?;
+            decode(body).map_err(|_| LeaseError::Malformed)?;
         let request = request
             .lease_time_to_live_request
-            .ok_or(LeaseRefusal::Malformed)?;
-        let asked = self
+            .ok_or(LeaseError::Malformed)?;
+        let future = self
             .node
             .lease_time_to_live(LeaseId(request.id), request.keys);
-        let mut answer = within_apply_timeout(asked).await?;
+        let mut response = within_apply_timeout(future).await?;
         // The member that forwarded the question fills in its own; an etcd expects the message to be there.
-        answer.header = Some(pb::ResponseHeader::default());
+        response.header = Some(pb::ResponseHeader::default());
         Ok(leasepb::LeaseInternalResponse {
-            lease_time_to_live_response: Some(answer),
+            lease_time_to_live_response: Some(response),
         }
         .encode_to_vec())
     }
 }
 
 /// Why a lease call gets no answer.
-enum LeaseRefusal {
+enum LeaseError {
     Malformed,
-    Late,
+    Timeout,
     Failed(RequestError),
 }
 
 async fn within_apply_timeout<T>(
-    asked: impl Future<Output = Result<T, RequestError>>,
-) -> Result<T, LeaseRefusal> {
-    match timeout(LEASE_APPLY_TIMEOUT, asked).await {
-        Ok(Ok(answer)) => Ok(answer),
+    future: impl Future<Output = Result<T, RequestError>>,
+) -> Result<T, LeaseError> {
+    match timeout(LEASE_APPLY_TIMEOUT, future).await {
+        Ok(Ok(response)) => Ok(response),
         Err(_) | Ok(Err(RequestError::TimeoutWaitAppliedIndex | RequestError::Timeout)) => {
-            Err(LeaseRefusal::Late)
+            Err(LeaseError::Timeout)
         }
-        Ok(Err(error)) => Err(LeaseRefusal::Failed(error)),
+        Ok(Err(error)) => Err(LeaseError::Failed(error)),
     }
 }

@@ -13,10 +13,10 @@
 //! are given to removed members only, or for a message that was meant for another member. What comes from outside
 //! reaches the member as [`PeerEvent`]s or through [`LocalNode`]; nothing else is decided here.
 
-mod answers;
 mod leases;
-mod questions;
+mod queries;
 mod raft;
+mod responses;
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -34,15 +34,15 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::raftpb::Message;
 use tracing::debug;
 
-use self::answers::{only, text, whole};
+use self::responses::{error_response, full_response, require_method};
 use super::client::PROMOTE_PATH;
 use super::endpoint::Connection;
 use super::identity::X_CLUSTER_ID;
 use super::json::Versions;
-use super::lane::LaneBody;
 use super::limits::{CONNECTIONS_MAX, IO_TIMEOUT};
 use super::probe;
 use super::security::PeerTls;
+use super::send_queue::SendQueueBody;
 use super::snapshot::IncomingSnapshot;
 use super::transport::Transport;
 use crate::half_close::HalfClose;
@@ -73,7 +73,7 @@ pub trait LocalNode: Send + Sync + 'static {
     fn receive_snapshot<B>(
         &self,
         message: Message,
-        image: IncomingSnapshot<B>,
+        snapshot: IncomingSnapshot<B>,
     ) -> impl Future<Output = Result<u64, String>> + Send
     where
         B: Body<Data = Bytes> + Send + Unpin,
@@ -97,7 +97,7 @@ pub trait LocalNode: Send + Sync + 'static {
 }
 
 /// The body of an answer: whole, or a stream.
-pub type PeerBody = Either<Full<Bytes>, LaneBody>;
+pub type PeerBody = Either<Full<Bytes>, SendQueueBody>;
 
 /// Answers the peer port's requests.
 #[derive(Debug)]
@@ -132,26 +132,26 @@ impl<N: LocalNode> Service<N> {
         listener: impl Into<Listener>,
         stop: impl Future<Output = ()>,
     ) {
-        self.serve_as(listener.into(), None, stop).await;
+        self.accept_loop(listener.into(), None, stop).await;
     }
 
     /// As [`Service::serve`], with TLS.
-    pub async fn serve_securely(
+    pub async fn serve_tls(
         self: Arc<Self>,
         listener: impl Into<Listener>,
         tls: PeerTls,
         stop: impl Future<Output = ()>,
     ) {
-        self.serve_as(listener.into(), Some(tls), stop).await;
+        self.accept_loop(listener.into(), Some(tls), stop).await;
     }
 
-    async fn serve_as(
+    async fn accept_loop(
         self: Arc<Self>,
         listener: Listener,
         tls: Option<PeerTls>,
         stop: impl Future<Output = ()>,
     ) {
-        let write_timeout = self.transport.wire().write_timeout;
+        let write_timeout = self.transport.config().write_timeout;
         let mut stop = std::pin::pin!(stop);
         let limit = ConnectionLimit::new("peer", self.connections_max);
         let mut connections = JoinSet::new();
@@ -215,20 +215,25 @@ impl<N: LocalNode> Service<N> {
         match path {
             "/raft" => self.raft(&parts, body).await,
             "/raft/snapshot" => self.snapshot(&parts, body).await,
-            probe::PATH => whole(StatusCode::OK, "text/plain; charset=utf-8", probe::answer()),
-            "/members" => only(&Method::GET, &parts).unwrap_or_else(|| self.named(self.members())),
+            probe::PATH => full_response(
+                StatusCode::OK,
+                "text/plain; charset=utf-8",
+                probe::response_body(),
+            ),
+            "/members" => require_method(&Method::GET, &parts)
+                .unwrap_or_else(|| self.with_cluster_id(self.members())),
             "/members/hashkv" => self.hash_kv(&parts, body).await,
-            "/version" => only(&Method::GET, &parts).unwrap_or_else(|| self.version()),
+            "/version" => require_method(&Method::GET, &parts).unwrap_or_else(|| self.version()),
             "/downgrade/enabled" => self.downgrade_enabled(&parts).await,
             "/leases" | "/leases/internal" => self.lease(&parts, body).await,
             _ if path.starts_with(PROMOTE_PATH) => self.promote(&parts).await,
             _ if path.starts_with("/raft/stream/") => self.stream(&parts),
-            _ => text(StatusCode::NOT_FOUND, "404 page not found"),
+            _ => error_response(StatusCode::NOT_FOUND, "404 page not found"),
         }
     }
 
     /// Adds the id of the cluster.
-    fn named(&self, mut response: Response<PeerBody>) -> Response<PeerBody> {
+    fn with_cluster_id(&self, mut response: Response<PeerBody>) -> Response<PeerBody> {
         response
             .headers_mut()
             .insert(&X_CLUSTER_ID, self.transport.identity().cluster_header());

@@ -10,7 +10,7 @@ use quorate_proto::decode;
 use quorate_proto::raftpb::{Message, MessageType};
 use tracing::{error, info, warn};
 
-use super::answers::{empty, forbidden, only, text};
+use super::responses::{empty_response, error_response, forbidden, require_method};
 use super::{LocalNode, PeerBody, Service};
 use crate::peer::client::collect;
 use crate::peer::codec::Stream;
@@ -27,7 +27,7 @@ impl<N: LocalNode> Service<N> {
         B: Body<Data = Bytes> + Unpin,
         B::Error: std::fmt::Display,
     {
-        if let Some(refusal) = self.refuse_peer(&Method::POST, parts) {
+        if let Some(refusal) = self.reject_invalid_peer(&Method::POST, parts) {
             return refusal;
         }
         self.add_remote(parts);
@@ -37,30 +37,33 @@ impl<N: LocalNode> Service<N> {
         )
         .await
         else {
-            return self.named(text(StatusCode::BAD_REQUEST, "error reading raft message"));
+            return self.with_cluster_id(error_response(
+                StatusCode::BAD_REQUEST,
+                "error reading raft message",
+            ));
         };
         let bytes = body.len();
         let Ok(message) = decode::<Message>(body) else {
-            return self.named(text(
+            return self.with_cluster_id(error_response(
                 StatusCode::BAD_REQUEST,
                 "error unmarshalling raft message",
             ));
         };
         let from = MemberId(message.from);
-        if let Some(refusal) = self.refuse_message(&message) {
+        if let Some(refusal) = self.reject_invalid_message(&message) {
             return refusal;
         }
         if message.r#type == i32::from(MessageType::MsgSnap) {
             // Its image does not come this way; an envelope alone must not reach the member.
-            return self.named(text(
+            return self.with_cluster_id(error_response(
                 StatusCode::INTERNAL_SERVER_ERROR,
                 "error processing raft message",
             ));
         }
-        self.transport.received(from, bytes);
+        self.transport.record_received(from, bytes);
         self.transport
             .deliver(vec![PeerEvent::Received { from, message }]);
-        self.named(empty(StatusCode::NO_CONTENT))
+        self.with_cluster_id(empty_response(StatusCode::NO_CONTENT))
     }
 
     pub(super) async fn snapshot<B>(&self, parts: &Parts, body: B) -> Response<PeerBody>
@@ -68,7 +71,7 @@ impl<N: LocalNode> Service<N> {
         B: Body<Data = Bytes> + Send + Unpin,
         B::Error: std::fmt::Display,
     {
-        if let Some(refusal) = self.refuse_peer(&Method::POST, parts) {
+        if let Some(refusal) = self.reject_invalid_peer(&Method::POST, parts) {
             return refusal;
         }
         self.add_remote(parts);
@@ -77,14 +80,17 @@ impl<N: LocalNode> Service<N> {
             Ok(message) => message,
             Err(error) => {
                 let error = format!("error decoding raft message: {error}");
-                return self.named(text(StatusCode::BAD_REQUEST, &error));
+                return self.with_cluster_id(error_response(StatusCode::BAD_REQUEST, &error));
             }
         };
         if message.r#type != i32::from(MessageType::MsgSnap) {
-            return self.named(text(StatusCode::BAD_REQUEST, "wrong raft message type"));
+            return self.with_cluster_id(error_response(
+                StatusCode::BAD_REQUEST,
+                "wrong raft message type",
+            ));
         }
         let from = MemberId(message.from);
-        if let Some(refusal) = self.refuse_message(&message) {
+        if let Some(refusal) = self.reject_invalid_message(&message) {
             return refusal;
         }
         let peer = format!("{:x}", from.0);
@@ -92,21 +98,21 @@ impl<N: LocalNode> Service<N> {
         match self.node.receive_snapshot(message, incoming).await {
             Ok(bytes) => {
                 info!(peer, bytes, "received and saved database snapshot");
-                self.transport.received(from, 0);
-                self.named(empty(StatusCode::NO_CONTENT))
+                self.transport.record_received(from, 0);
+                self.with_cluster_id(empty_response(StatusCode::NO_CONTENT))
             }
             Err(error) => {
                 warn!(peer, error, "failed to save incoming database snapshot");
                 let error = format!("failed to save KV snapshot: {error}");
-                self.named(text(StatusCode::INTERNAL_SERVER_ERROR, &error))
+                self.with_cluster_id(error_response(StatusCode::INTERNAL_SERVER_ERROR, &error))
             }
         }
     }
 
     pub(super) fn stream(&self, parts: &Parts) -> Response<PeerBody> {
-        let mut response = match self.refuse_peer(&Method::GET, parts) {
+        let mut response = match self.reject_invalid_peer(&Method::GET, parts) {
             Some(refusal) => refusal,
-            None => self.named(self.open_stream(parts)),
+            None => self.with_cluster_id(self.open_stream(parts)),
         };
         response
             .headers_mut()
@@ -116,31 +122,31 @@ impl<N: LocalNode> Service<N> {
 
     fn open_stream(&self, parts: &Parts) -> Response<PeerBody> {
         let path = parts.uri.path().trim_start_matches("/raft/stream/");
-        let (lane, from) = path.split_once('/').unwrap_or((path, ""));
-        let Some(stream) = Stream::ALL.into_iter().find(|stream| stream.name() == lane) else {
-            return text(StatusCode::NOT_FOUND, "invalid path");
+        let (kind, from) = path.split_once('/').unwrap_or((path, ""));
+        let Some(stream) = Stream::ALL.into_iter().find(|stream| stream.name() == kind) else {
+            return error_response(StatusCode::NOT_FOUND, "invalid path");
         };
         let Some(from) = parse_hex(from).map(MemberId) else {
-            return text(StatusCode::NOT_FOUND, "invalid from");
+            return error_response(StatusCode::NOT_FOUND, "invalid from");
         };
         if self.node.is_removed(from) {
             warn!(peer = %format_args!("{:x}", from.0), "rejected stream from removed member");
-            return text(StatusCode::GONE, "removed member");
+            return error_response(StatusCode::GONE, "removed member");
         }
         // Before a lane is attached, which would cut the one that is in use.
         let own = self.transport.identity().member.0;
-        let meant = parts.headers.get(&X_RAFT_TO);
-        let is_meant = meant.is_some_and(|to| to == format!("{own:x}").as_str());
-        if !is_meant && self.transport.knows(from) {
+        let recipient = parts.headers.get(&X_RAFT_TO);
+        let is_recipient = recipient.is_some_and(|to| to == format!("{own:x}").as_str());
+        if !is_recipient && self.transport.is_known_member(from) {
             warn!(
                 "local-member-id" = %format_args!("{own:x}"),
-                "remote-peer-id-header" = ?meant,
+                "remote-peer-id-header" = ?recipient,
                 "remote-peer-id-from" = %format_args!("{:x}", from.0),
                 "ignored streaming request; ID mismatch"
             );
-            return text(StatusCode::PRECONDITION_FAILED, "to field mismatch");
+            return error_response(StatusCode::PRECONDITION_FAILED, "to field mismatch");
         }
-        self.note_claim(from, parts);
+        self.check_duplicate(from, parts);
         match self.transport.attach(from, stream) {
             Some(body) => Response::new(Either::Right(body)),
             None => {
@@ -151,13 +157,13 @@ impl<N: LocalNode> Service<N> {
                 {
                     self.transport.add_remote(from, urls);
                 }
-                text(StatusCode::NOT_FOUND, "error sender not found")
+                error_response(StatusCode::NOT_FOUND, "error sender not found")
             }
         }
     }
 
     /// No other process is this member, and every other member is one process.
-    fn note_claim(&self, from: MemberId, parts: &Parts) {
+    fn check_duplicate(&self, from: MemberId, parts: &Parts) {
         let own = self.transport.identity();
         if from == own.member {
             error!(
@@ -169,19 +175,22 @@ impl<N: LocalNode> Service<N> {
         let process = parts.headers.get(&X_PROCESS);
         // etcd's members do not say which process they are.
         if let Some(process) = process.and_then(|process| process.to_str().ok()) {
-            self.transport.claim(from, process);
+            self.transport.check_duplicate(from, process);
         }
     }
 
     /// The checks that every request for raft passes first.
-    fn refuse_peer(&self, method: &Method, parts: &Parts) -> Option<Response<PeerBody>> {
-        if let Some(refusal) = only(method, parts) {
+    fn reject_invalid_peer(&self, method: &Method, parts: &Parts) -> Option<Response<PeerBody>> {
+        if let Some(refusal) = require_method(method, parts) {
             return Some(refusal);
         }
         let refusal = self.transport.identity().check(&parts.headers).err()?;
         let from = parts.headers.get(&X_SERVER_FROM);
         warn!(?from, path = parts.uri.path(), %refusal, "rejected request from peer");
-        Some(self.named(text(StatusCode::PRECONDITION_FAILED, &refusal.to_string())))
+        Some(self.with_cluster_id(error_response(
+            StatusCode::PRECONDITION_FAILED,
+            &refusal.to_string(),
+        )))
     }
 
     fn add_remote(&self, parts: &Parts) {
@@ -200,7 +209,7 @@ impl<N: LocalNode> Service<N> {
     }
 
     /// The checks that every message of raft passes before it reaches the member.
-    fn refuse_message(&self, message: &Message) -> Option<Response<PeerBody>> {
+    fn reject_invalid_message(&self, message: &Message) -> Option<Response<PeerBody>> {
         let reason = if self.node.is_removed(MemberId(message.from)) {
             "cannot process message from removed member"
         } else if message.to != self.transport.identity().member.0 {
@@ -208,6 +217,6 @@ impl<N: LocalNode> Service<N> {
         } else {
             return None;
         };
-        Some(self.named(forbidden(reason)))
+        Some(self.with_cluster_id(forbidden(reason)))
     }
 }

@@ -89,7 +89,7 @@ pub fn observe(observer: Box<dyn Events>) {
 
 /// The links that are open, by the end that connected and the end that accepted.
 pub fn links() -> Vec<(SocketAddr, SocketAddr)> {
-    live(|_, _| true)
+    open_links(|_, _| true)
         .into_iter()
         .map(|(ends, _)| ends)
         .collect()
@@ -97,27 +97,27 @@ pub fn links() -> Vec<(SocketAddr, SocketAddr)> {
 
 /// Resets the links between ends that `chosen` chooses: called with the end that connected and the one that accepted.
 /// Gives their number.
-pub fn reset(chosen: impl Fn(SocketAddr, SocketAddr) -> bool) -> usize {
-    change(chosen, Condition::Reset)
+pub fn reset(selected: impl Fn(SocketAddr, SocketAddr) -> bool) -> usize {
+    set_condition(selected, Condition::Reset)
 }
 
 /// Lets links go silent: nothing arrives any more, not even an end.
-pub fn silence(chosen: impl Fn(SocketAddr, SocketAddr) -> bool) -> usize {
-    change(chosen, Condition::Silent)
+pub fn silence(selected: impl Fn(SocketAddr, SocketAddr) -> bool) -> usize {
+    set_condition(selected, Condition::Abandoned)
 }
 
 /// Resets the links that are silent, as a system does that has sent in vain for too long. Gives their number.
 pub fn give_up_silent() -> usize {
-    let silent = live(|_, _| true)
+    let silent = open_links(|_, _| true)
         .into_iter()
-        .filter(|(_, link)| link.lock().condition == Condition::Silent)
+        .filter(|(_, link)| link.lock().condition == Condition::Abandoned)
         .map(|(ends, _)| ends);
     let silent: Vec<_> = silent.collect();
     reset(|from, to| silent.contains(&(from, to)))
 }
 
-fn change(chosen: impl Fn(SocketAddr, SocketAddr) -> bool, condition: Condition) -> usize {
-    let links = live(chosen);
+fn set_condition(selected: impl Fn(SocketAddr, SocketAddr) -> bool, condition: Condition) -> usize {
+    let links = open_links(selected);
     for (_, link) in &links {
         let mut state = link.lock();
         state.condition = state.condition.max(condition);
@@ -129,22 +129,22 @@ fn change(chosen: impl Fn(SocketAddr, SocketAddr) -> bool, condition: Condition)
 }
 
 /// Open links, in the order of their addresses.
-fn live(
-    chosen: impl Fn(SocketAddr, SocketAddr) -> bool,
+fn open_links(
+    selected: impl Fn(SocketAddr, SocketAddr) -> bool,
 ) -> Vec<((SocketAddr, SocketAddr), Arc<Link>)> {
     WORLD.with_borrow_mut(|world| {
         world.links.retain(|_, link| link.strong_count() > 0);
-        let chosen = world
+        let selected = world
             .links
             .iter()
-            .filter(|(ends, _)| chosen(ends.0, ends.1));
-        chosen
+            .filter(|(ends, _)| selected(ends.0, ends.1));
+        selected
             .filter_map(|(ends, link)| Some((*ends, link.upgrade()?)))
             .collect()
     })
 }
 
-fn show(local: SocketAddr, peer: SocketAddr, end: End<'_>) {
+fn notify_observer(local: SocketAddr, peer: SocketAddr, end: End<'_>) {
     // A stream may be dropped while its thread ends.
     let _ = WORLD.try_with(|world| {
         if let Some(observer) = &mut world.borrow_mut().observer {
@@ -190,7 +190,7 @@ struct Direction {
 enum Condition {
     #[default]
     Open,
-    Silent,
+    Abandoned,
     Reset,
 }
 
@@ -203,7 +203,7 @@ impl Link {
 impl LinkState {
     fn take_wakers(&mut self) -> Vec<Waker> {
         let both = self.directions.iter_mut();
-        both.flat_map(|way| [way.sender.take(), way.reader.take()])
+        both.flat_map(|direction| [direction.sender.take(), direction.reader.take()])
             .flatten()
             .collect()
     }
@@ -211,7 +211,7 @@ impl LinkState {
     fn check(&self) -> io::Result<()> {
         match self.condition {
             Condition::Reset => Err(io::ErrorKind::ConnectionReset.into()),
-            Condition::Open | Condition::Silent => Ok(()),
+            Condition::Open | Condition::Abandoned => Ok(()),
         }
     }
 }
@@ -228,7 +228,7 @@ pub struct TcpStream {
 
 struct Inner {
     stream: tokio::net::TcpStream,
-    arrived: BytesMut,
+    received: BytesMut,
     /// The other end was dropped and everything before has arrived.
     ended: bool,
 }
@@ -239,8 +239,8 @@ impl TcpStream {
         let stream = tokio::net::TcpStream::connect(address).await?;
         let (local, peer) = (stream.local_addr()?, stream.peer_addr()?);
         let link = Arc::new(Link::default());
-        let known = Arc::downgrade(&link);
-        WORLD.with_borrow_mut(|world| world.links.insert((local, peer), known));
+        let weak_link = Arc::downgrade(&link);
+        WORLD.with_borrow_mut(|world| world.links.insert((local, peer), weak_link));
         Ok(Self::new(stream, local, peer, link, 0))
     }
 
@@ -251,10 +251,10 @@ impl TcpStream {
         link: Arc<Link>,
         side: usize,
     ) -> Self {
-        show(local, peer, End::Opened);
+        notify_observer(local, peer, End::Opened);
         let inner = Inner {
             stream,
-            arrived: BytesMut::new(),
+            received: BytesMut::new(),
             ended: false,
         };
         Self {
@@ -287,16 +287,16 @@ impl TcpStream {
             let mut state = self.link.lock();
             state.check()?;
             state.directions[1 - self.side].reader = Some(context.waker().clone());
-            if state.condition == Condition::Silent {
+            if state.condition == Condition::Abandoned {
                 return Poll::Pending;
             }
-            let way = &state.directions[1 - self.side];
-            if way.finished && way.in_flight == 0 {
+            let direction = &state.directions[1 - self.side];
+            if direction.finished && direction.in_flight == 0 {
                 return Poll::Ready(Ok(()));
             }
         }
         let mut inner = self.lock();
-        if inner.ended || !inner.arrived.is_empty() {
+        if inner.ended || !inner.received.is_empty() {
             return Poll::Ready(Ok(()));
         }
         let mut bytes = [0; READ_BYTES];
@@ -307,7 +307,7 @@ impl TcpStream {
             Poll::Ready(Ok(())) => {}
         }
         inner.ended = buffer.filled().is_empty();
-        inner.arrived.extend_from_slice(buffer.filled());
+        inner.received.extend_from_slice(buffer.filled());
         Poll::Ready(Ok(()))
     }
 
@@ -316,23 +316,27 @@ impl TcpStream {
         let mut inner = self.lock();
         let mut state = self.link.lock();
         state.check()?;
-        let way = &mut state.directions[1 - self.side];
-        if inner.arrived.is_empty() {
-            let at_end = inner.ended || (way.finished && way.in_flight == 0);
+        let direction = &mut state.directions[1 - self.side];
+        if inner.received.is_empty() {
+            let at_end = inner.ended || (direction.finished && direction.in_flight == 0);
             return if at_end || into.is_empty() {
                 Ok(0)
             } else {
                 Err(io::ErrorKind::WouldBlock.into())
             };
         }
-        let length = piece(inner.arrived.len().min(into.len()));
-        into[..length].copy_from_slice(&inner.arrived[..length]);
-        inner.arrived.advance(length);
-        way.in_flight = way.in_flight.saturating_sub(length);
-        way.full &= way.in_flight > IN_FLIGHT_LOW;
-        let sender = if way.full { None } else { way.sender.take() };
+        let length = piece(inner.received.len().min(into.len()));
+        into[..length].copy_from_slice(&inner.received[..length]);
+        inner.received.advance(length);
+        direction.in_flight = direction.in_flight.saturating_sub(length);
+        direction.full &= direction.in_flight > IN_FLIGHT_LOW;
+        let sender = if direction.full {
+            None
+        } else {
+            direction.sender.take()
+        };
         drop((state, inner));
-        show(self.local, self.peer, End::Received(&into[..length]));
+        notify_observer(self.local, self.peer, End::Received(&into[..length]));
         if let Some(sender) = sender {
             sender.wake();
         }
@@ -347,26 +351,26 @@ impl TcpStream {
         let mut inner = self.lock();
         let mut state = self.link.lock();
         state.check()?;
-        let silent = state.condition == Condition::Silent;
-        let way = &mut state.directions[self.side];
-        if way.finished {
+        let silent = state.condition == Condition::Abandoned;
+        let direction = &mut state.directions[self.side];
+        if direction.finished {
             return Err(io::ErrorKind::BrokenPipe.into());
         }
-        if way.full {
+        if direction.full {
             return Err(io::ErrorKind::WouldBlock.into());
         }
-        let room = IN_FLIGHT_MAX - way.in_flight;
-        let most = bytes.len().min(room);
+        let capacity = IN_FLIGHT_MAX - direction.in_flight;
+        let length_max = bytes.len().min(capacity);
         // At least half: see `IN_FLIGHT_LOW`.
-        let length = piece(most).max(most.div_ceil(2));
-        way.in_flight += length;
-        way.full = way.in_flight == IN_FLIGHT_MAX;
+        let length = piece(length_max).max(length_max.div_ceil(2));
+        direction.in_flight += length;
+        direction.full = direction.in_flight == IN_FLIGHT_MAX;
         drop(state);
         if !silent {
             inner.send(&bytes[..length])?;
         }
         drop(inner);
-        show(self.local, self.peer, End::Sent(&bytes[..length]));
+        notify_observer(self.local, self.peer, End::Sent(&bytes[..length]));
         Ok(length)
     }
 
@@ -378,11 +382,11 @@ impl TcpStream {
     fn poll_writable(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut state = self.link.lock();
         state.check()?;
-        let way = &mut state.directions[self.side];
-        if !way.full {
+        let direction = &mut state.directions[self.side];
+        if !direction.full {
             return Poll::Ready(Ok(()));
         }
-        way.sender = Some(context.waker().clone());
+        direction.sender = Some(context.waker().clone());
         Poll::Pending
     }
 
@@ -390,9 +394,9 @@ impl TcpStream {
     pub fn shutdown_write(&self) -> io::Result<()> {
         let mut state = self.link.lock();
         state.check()?;
-        let way = &mut state.directions[self.side];
-        way.finished = true;
-        let reader = way.reader.take();
+        let direction = &mut state.directions[self.side];
+        direction.finished = true;
+        let reader = direction.reader.take();
         drop(state);
         if let Some(reader) = reader {
             reader.wake();
@@ -497,7 +501,7 @@ impl fmt::Debug for TcpStream {
 
 impl Drop for TcpStream {
     fn drop(&mut self) {
-        show(self.local, self.peer, End::Closed);
+        notify_observer(self.local, self.peer, End::Closed);
         // A sender that waits for room finds out; what was sent before still arrives.
         let sender = self.link.lock().directions[1 - self.side].sender.take();
         if let Some(sender) = sender {

@@ -7,7 +7,7 @@ use tokio_rustls::rustls::client::danger::ServerCertVerifier as _;
 use tokio_rustls::rustls::pki_types::{CertificateDer, UnixTime};
 use tokio_rustls::rustls::server::danger::ClientCertVerifier as _;
 
-use super::super::verify::{ClientVerifier, Rules, ServerVerifier};
+use super::super::verify::{AccessRules, ClientVerifier, ServerVerifier};
 use super::super::x509::Roots;
 use super::*;
 
@@ -56,12 +56,12 @@ fn chains_are_accepted_exactly_when_go_accepts_them() {
     for [go_server, go_client, case, host, bundle, chain] in rows() {
         let chain = certificates(chain);
         let (leaf, rest) = (&chain[0], &chain[1..]);
-        let server = ServerVerifier::new(roots(bundle), Rules::new(&info, None), &provider)
+        let server = ServerVerifier::new(roots(bundle), AccessRules::new(&info, None), &provider)
             .for_host(host)
             .verify_server_cert(leaf, rest, &LOOPBACK.into(), &[], NOW)
             .map(drop)
             .map_err(|error| error.to_string());
-        let client = ClientVerifier::new(roots(bundle), Rules::new(&info, None), &provider)
+        let client = ClientVerifier::new(roots(bundle), AccessRules::new(&info, None), &provider)
             .map_err(|error| error.to_string())
             .and_then(|verifier| {
                 let verified = verifier.verify_client_cert(leaf, rest, NOW);
@@ -96,22 +96,22 @@ fn the_search_for_a_path_is_bounded() {
     let provider = suites::provider(&TlsInfo::default()).unwrap();
     let algorithms = &provider.signature_verification_algorithms;
     let verified = roots(bundle).verify(&chain[0], &copies, x509::Usage::Client, NOW, algorithms);
-    let reason = words::of_certificate(&verified.unwrap_err());
+    let reason = go_errors::describe_certificate_error(&verified.unwrap_err());
     assert!(reason.contains("too many candidate issuers"), "{reason}");
 }
 
 #[tokio::test]
 async fn a_handshake_verifies_hosts_that_are_not_public_dns_names() {
-    let authority = Authority::new();
+    let ca = TestCa::new();
     let hosts = &["*.etcd", "etcd.1"];
-    authority.issue(
+    ca.issue(
         "server",
-        Leaf {
+        LeafParams {
             hosts,
-            ..Leaf::default()
+            ..LeafParams::default()
         },
     );
-    let server = authority.settings("server", false);
+    let server = ca.settings("server", false);
     for (host, is_valid) in [
         ("a.etcd", true),
         ("a-.etcd", true),
@@ -121,9 +121,9 @@ async fn a_handshake_verifies_hosts_that_are_not_public_dns_names() {
     ] {
         let client = TlsInfo {
             server_name: host.to_owned(),
-            ..authority.stranger()
+            ..ca.anonymous_client()
         };
-        match meet_by(&server, &client).await {
+        match handshake_from_settings(&server, &client).await {
             Ok(_) => assert!(is_valid, "{host}"),
             Err(error) => {
                 let reason = reason(&error);

@@ -1,12 +1,12 @@
 //! Both sides against each other, over a pipe, with certificates that are made here.
 
-mod authority;
 mod go;
-mod own;
-mod purpose;
+mod key_usage;
+mod local_certificate;
 mod settings;
 mod sockets;
-mod who;
+mod test_ca;
+mod verification;
 
 use std::io;
 use std::net::IpAddr;
@@ -15,13 +15,13 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio_rustls::rustls::{CipherSuite, NamedGroup, ProtocolVersion};
 
 use super::*;
-use authority::{Authority, Leaf};
+use test_ca::{LeafParams, TestCa};
 
 const LOOPBACK: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
 
 /// What one sees of a connection that stands.
 #[derive(Debug)]
-struct Seen {
+struct Negotiated {
     certificate: Option<PeerCertificate>,
     version: Option<ProtocolVersion>,
     suite: CipherSuite,
@@ -29,14 +29,14 @@ struct Seen {
     protocol: Option<Vec<u8>>,
 }
 
-async fn meet(server: &ServerTls, client: &ClientTls, from: IpAddr) -> io::Result<Seen> {
-    let (near, far) = tokio::io::duplex(64 * 1024);
-    let serving = async {
-        let mut accepted = server.accept(far, Some(from)).await?;
+async fn handshake(server: &ServerTls, client: &ClientTls, from: IpAddr) -> io::Result<Negotiated> {
+    let (client_io, server_io) = tokio::io::duplex(64 * 1024);
+    let server_task = async {
+        let mut accepted = server.accept(server_io, Some(from)).await?;
         accepted.stream.write_all(b"hello").await?;
         accepted.stream.flush().await?;
         let state = accepted.stream.get_ref().1;
-        Ok::<_, io::Error>(Seen {
+        Ok::<_, io::Error>(Negotiated {
             certificate: accepted.certificate.clone(),
             version: state.protocol_version(),
             suite: state.negotiated_cipher_suite().expect("agreed").suite(),
@@ -47,30 +47,30 @@ async fn meet(server: &ServerTls, client: &ClientTls, from: IpAddr) -> io::Resul
             protocol: state.alpn_protocol().map(<[u8]>::to_vec),
         })
     };
-    let asking = async {
-        let mut stream = client.connect("localhost", near).await?;
-        let mut heard = [0; 5];
-        stream.read_exact(&mut heard).await?;
-        assert_eq!(&heard, b"hello");
+    let client_task = async {
+        let mut stream = client.connect("localhost", client_io).await?;
+        let mut received = [0; 5];
+        stream.read_exact(&mut received).await?;
+        assert_eq!(&received, b"hello");
         Ok::<_, io::Error>(())
     };
-    let (served, asked) = tokio::join!(serving, asking);
-    asked.and(served)
+    let (server_result, client_result) = tokio::join!(server_task, client_task);
+    client_result.and(server_result)
 }
 
-async fn meet_by(server: &TlsInfo, client: &TlsInfo) -> io::Result<Seen> {
+async fn handshake_from_settings(server: &TlsInfo, client: &TlsInfo) -> io::Result<Negotiated> {
     let server = ServerTls::new(server).expect("the server's settings are good");
     let client = ClientTls::new(client).expect("the client's settings are good");
-    meet(&server, &client, LOOPBACK).await
+    handshake(&server, &client, LOOPBACK).await
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_that_says_nothing_is_given_up() {
-    let authority = Authority::new();
-    authority.issue("server", Leaf::default());
-    let server = ServerTls::new(&authority.settings("server", false)).expect("good");
-    let (_near, far) = tokio::io::duplex(1024);
-    let error = server.accept(far, Some(LOOPBACK)).await;
+async fn handshake_times_out_for_silent_client() {
+    let ca = TestCa::new();
+    ca.issue("server", LeafParams::default());
+    let server = ServerTls::new(&ca.settings("server", false)).expect("good");
+    let (_near, server_io) = tokio::io::duplex(1024);
+    let error = server.accept(server_io, Some(LOOPBACK)).await;
     assert_eq!(
         error.expect_err("it said nothing").kind(),
         io::ErrorKind::TimedOut

@@ -3,49 +3,53 @@
 use super::*;
 
 #[tokio::test]
-async fn versions_suites_and_protocols_are_those_asked_for() {
-    let authority = Authority::new();
-    authority.issue("server", Leaf::default());
+async fn handshake_uses_configured_version_suite_and_alpn() {
+    let ca = TestCa::new();
+    ca.issue("server", LeafParams::default());
     let suite = "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305";
     let old = TlsInfo {
         max_version: TlsVersion::parse("TLS1.2").expect("there is"),
         cipher_suites: vec!["TLS_RSA_WITH_AES_128_CBC_SHA".to_owned(), suite.to_owned()],
-        ..authority.settings("server", false)
+        ..ca.settings("server", false)
     };
-    let seen = meet_by(&old, &authority.stranger()).await.expect("met");
-    assert_eq!(seen.version, Some(ProtocolVersion::TLSv1_2));
+    let negotiated = handshake_from_settings(&old, &ca.anonymous_client())
+        .await
+        .expect("met");
+    assert_eq!(negotiated.version, Some(ProtocolVersion::TLSv1_2));
     assert_eq!(
-        seen.suite,
+        negotiated.suite,
         CipherSuite::TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256
     );
-    assert_eq!(seen.protocol, None);
+    assert_eq!(negotiated.protocol, None);
     let new = TlsInfo {
         min_version: TlsVersion::parse("TLS1.3").expect("there is"),
-        ..authority.stranger()
+        ..ca.anonymous_client()
     };
-    meet_by(&old, &new).await.expect_err("no common version");
+    handshake_from_settings(&old, &new)
+        .await
+        .expect_err("no common version");
 
-    let server = ServerTls::new(&authority.settings("server", false)).expect("good");
-    let client = ClientTls::new(&authority.stranger()).expect("good");
+    let server = ServerTls::new(&ca.settings("server", false)).expect("good");
+    let client = ClientTls::new(&ca.anonymous_client()).expect("good");
     for (offered, agreed) in [(&["h2"][..], "h2"), (&["http/1.1"], "http/1.1")] {
-        let client = client.clone().offering(offered);
-        let seen = meet(&server, &client, LOOPBACK).await.expect("met");
-        assert_eq!(seen.version, Some(ProtocolVersion::TLSv1_3));
-        assert_eq!(seen.key_exchange, NamedGroup::X25519MLKEM768);
-        assert_eq!(seen.suite, CipherSuite::TLS13_AES_128_GCM_SHA256);
-        assert_eq!(seen.protocol.as_deref(), Some(agreed.as_bytes()));
+        let client = client.clone().with_alpn_protocols(offered);
+        let negotiated = handshake(&server, &client, LOOPBACK).await.expect("met");
+        assert_eq!(negotiated.version, Some(ProtocolVersion::TLSv1_3));
+        assert_eq!(negotiated.key_exchange, NamedGroup::X25519MLKEM768);
+        assert_eq!(negotiated.suite, CipherSuite::TLS13_AES_128_GCM_SHA256);
+        assert_eq!(negotiated.protocol.as_deref(), Some(agreed.as_bytes()));
     }
 }
 
 #[test]
-fn settings_that_contradict_each_other_have_etcds_words() {
+fn invalid_settings_fail_with_etcd_messages() {
     let texts = |texts: &[&str]| texts.iter().map(|text| (*text).to_owned()).collect();
     let pair = TlsInfo {
         cert_file: "c".to_owned(),
         key_file: "k".to_owned(),
         ..TlsInfo::default()
     };
-    for (info, words) in [
+    for (info, message) in [
         (
             TlsInfo {
                 key_file: String::new(),
@@ -84,8 +88,8 @@ fn settings_that_contradict_each_other_have_etcds_words() {
         ),
         (pair.clone(), "open c: no such file or directory"),
     ] {
-        let error = ServerTls::new(&info).expect_err(words);
-        assert_eq!(error.to_string(), words);
+        let error = ServerTls::new(&info).expect_err(message);
+        assert_eq!(error.to_string(), message);
     }
     assert_eq!(
         TlsVersion::parse("TLS1.1")

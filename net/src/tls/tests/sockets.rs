@@ -9,11 +9,11 @@ use crate::client::{Client, Config, Security};
 const PREFACE: &[u8; 3] = b"PRI";
 
 /// Keeps trying to reach the socket `localhost` in the CA's directory.
-async fn call(authority: &Authority) {
-    let endpoint = format!("unix://{}", authority.path("localhost"));
+async fn call(ca: &TestCa) {
+    let endpoint = format!("unix://{}", ca.path("localhost"));
     let client = Client::new(Config {
         endpoints: vec![endpoint.parse().unwrap()],
-        security: Security::tls(&authority.stranger()).unwrap(),
+        security: Security::tls(&ca.anonymous_client()).unwrap(),
         call_timeout: None,
         ..Config::default()
     });
@@ -29,10 +29,10 @@ async fn first_bytes(stream: &mut (impl tokio::io::AsyncRead + Unpin)) -> [u8; 3
 
 #[tokio::test]
 async fn tls_settings_apply_to_a_unix_socket_unless_it_is_plaintext() {
-    let authority = Authority::new();
-    authority.issue("server", Leaf::default());
-    let server = ServerTls::new(&authority.settings("server", false)).unwrap();
-    let listener = UnixListener::bind(authority.path("localhost")).unwrap();
+    let ca = TestCa::new();
+    ca.issue("server", LeafParams::default());
+    let server = ServerTls::new(&ca.settings("server", false)).unwrap();
+    let listener = UnixListener::bind(ca.path("localhost")).unwrap();
     let accept = async || listener.accept().await.unwrap().0;
 
     let secure = async {
@@ -40,7 +40,7 @@ async fn tls_settings_apply_to_a_unix_socket_unless_it_is_plaintext() {
         let mut stream = accepted.expect("the client speaks TLS").stream;
         assert_eq!(&first_bytes(&mut stream).await, PREFACE);
     };
-    tokio::select! { () = secure => {}, () = call(&authority) => {} }
+    tokio::select! { () = secure => {}, () = call(&ca) => {} }
 
     let plaintext = async {
         let mut first = accept().await;
@@ -51,5 +51,5 @@ async fn tls_settings_apply_to_a_unix_socket_unless_it_is_plaintext() {
             .unwrap();
         assert_eq!(&first_bytes(&mut accept().await).await, PREFACE);
     };
-    tokio::select! { () = plaintext => {}, () = call(&authority) => {} }
+    tokio::select! { () = plaintext => {}, () = call(&ca) => {} }
 }

@@ -76,7 +76,7 @@ impl Roots {
         let intermediates = intermediates.iter().map(|der| Certificate::parse(der));
         let intermediates = intermediates.collect::<Result<Vec<_>, _>>()?;
         signature::check_key(&leaf)?;
-        check_alone(&leaf, now)?;
+        check_single_certificate(&leaf, now)?;
         if is_trusted {
             return check_path(&[&leaf], usage);
         }
@@ -128,7 +128,7 @@ impl<'a> Search<'a> {
             let longer = [path, &[issuer]].concat();
             let completed = signature::check_certificate(child, issuer, self.algorithms)
                 .and_then(|()| check_issuer(issuer, is_root, path.len() - 1))
-                .and_then(|()| check_alone(issuer, self.now))
+                .and_then(|()| check_single_certificate(issuer, self.now))
                 .and_then(|()| match is_root {
                     true => check_path(&longer, self.usage),
                     false => self.extend(&longer, candidates_left),
@@ -144,7 +144,10 @@ impl<'a> Search<'a> {
 }
 
 /// The checks that apply to every certificate of a path, including the root.
-fn check_alone(certificate: &Certificate<'_>, now: UnixTime) -> Result<(), CertificateError> {
+fn check_single_certificate(
+    certificate: &Certificate<'_>,
+    now: UnixTime,
+) -> Result<(), CertificateError> {
     if let Some(oid) = &certificate.unhandled_critical {
         return Err(invalid(format!(
             "unhandled critical extension {oid} in {certificate}"

@@ -52,12 +52,12 @@ pub enum KeyError {
 /// The keys of one method.
 pub(super) struct Keys {
     method: Method,
-    private: Option<Private>,
+    private: Option<PrivateKey>,
     /// Without its algorithm; empty for a shared secret.
     public: Vec<u8>,
 }
 
-enum Private {
+enum PrivateKey {
     Hmac(hmac::Key),
     Rsa(RsaKeyPair),
     Ecdsa(EcdsaKeyPair),
@@ -66,7 +66,7 @@ enum Private {
 
 impl Method {
     /// The method of this name.
-    pub(super) fn named(name: &str) -> Option<Self> {
+    pub(super) fn from_name(name: &str) -> Option<Self> {
         use Family::{Ecdsa, Ed25519, Hmac, Rsa};
         let methods = [
             ("HS256", Hmac(hmac::HMAC_SHA256)),
@@ -160,12 +160,14 @@ impl Keys {
         let private = private.map(|pem| load_private(method, pem)).transpose()?;
         let public = public.filter(|pem| !pem.is_empty());
         let public = public.map(|pem| load_public(method, pem)).transpose()?;
-        let inside = private.as_ref().map(Private::public);
-        let public = match (public, inside) {
-            (Some(public), Some(inside)) if public != inside && !inside.is_empty() => {
+        let derived_public = private.as_ref().map(PrivateKey::public);
+        let public = match (public, derived_public) {
+            (Some(public), Some(derived_public))
+                if public != derived_public && !derived_public.is_empty() =>
+            {
                 return Err(KeyError::Mismatch);
             }
-            (_, Some(inside)) => inside,
+            (_, Some(derived_public)) => derived_public,
             (Some(public), None) => public,
             (None, None) => return Err(KeyError::Missing),
         };
@@ -187,26 +189,26 @@ impl Keys {
         let private = self.private.as_ref().ok_or(IssueError::VerifyOnly)?;
         let random = SystemRandom::new();
         match (private, self.method.family) {
-            (Private::Hmac(key), _) => Ok(hmac::sign(key, text).as_ref().to_vec()),
-            (Private::Rsa(pair), Family::Rsa(encoding, _)) => {
+            (PrivateKey::Hmac(key), _) => Ok(hmac::sign(key, text).as_ref().to_vec()),
+            (PrivateKey::Rsa(pair), Family::Rsa(encoding, _)) => {
                 let mut signature = vec![0; pair.public_modulus_len()];
                 pair.sign(encoding, &random, text, &mut signature)
-                    .map_err(|_| IssueError::Unsigned)?;
+                    .map_err(|_| IssueError::SigningFailed)?;
                 Ok(signature)
             }
-            (Private::Ecdsa(pair), _) => pair
+            (PrivateKey::Ecdsa(pair), _) => pair
                 .sign(&random, text)
                 .map(|signature| signature.as_ref().to_vec())
-                .map_err(|_| IssueError::Unsigned),
-            (Private::Ed25519(pair), _) => Ok(pair.sign(text).as_ref().to_vec()),
-            (Private::Rsa(_), _) => unreachable!("keys are loaded for their method"),
+                .map_err(|_| IssueError::SigningFailed),
+            (PrivateKey::Ed25519(pair), _) => Ok(pair.sign(text).as_ref().to_vec()),
+            (PrivateKey::Rsa(_), _) => unreachable!("keys are loaded for their method"),
         }
     }
 
-    pub(super) fn verifies(&self, text: &[u8], signature: &[u8]) -> bool {
+    pub(super) fn verify(&self, text: &[u8], signature: &[u8]) -> bool {
         let algorithm: &'static dyn VerificationAlgorithm =
             match (self.method.family, &self.private) {
-                (Family::Hmac(_), Some(Private::Hmac(key))) => {
+                (Family::Hmac(_), Some(PrivateKey::Hmac(key))) => {
                     return hmac::verify(key, text, signature).is_ok();
                 }
                 (Family::Hmac(_), _) => unreachable!("HMAC has a secret"),
@@ -220,7 +222,7 @@ impl Keys {
     }
 }
 
-impl Private {
+impl PrivateKey {
     fn public(&self) -> Vec<u8> {
         match self {
             Self::Hmac(_) => Vec::new(),
@@ -231,46 +233,48 @@ impl Private {
     }
 }
 
-fn load_private(method: Method, pem: &[u8]) -> Result<Private, KeyError> {
-    let refuse = |reason: &dyn fmt::Display| KeyError::Unreadable("private", reason.to_string());
+fn load_private(method: Method, pem: &[u8]) -> Result<PrivateKey, KeyError> {
+    let unreadable =
+        |reason: &dyn fmt::Display| KeyError::Unreadable("private", reason.to_string());
     if let Family::Hmac(algorithm) = method.family {
-        return Ok(Private::Hmac(hmac::Key::new(algorithm, pem)));
+        return Ok(PrivateKey::Hmac(hmac::Key::new(algorithm, pem)));
     }
-    let key = PrivateKeyDer::from_pem_slice(&text::for_pem(pem)).map_err(|error| refuse(&error))?;
+    let key =
+        PrivateKeyDer::from_pem_slice(&text::for_pem(pem)).map_err(|error| unreadable(&error))?;
     let der = key.secret_der();
     match method.family {
         Family::Rsa(..) => match &key {
             PrivateKeyDer::Pkcs1(_) => RsaKeyPair::from_der(der),
             _ => RsaKeyPair::from_pkcs8(der),
         }
-        .map(Private::Rsa),
+        .map(PrivateKey::Rsa),
         Family::Ecdsa(algorithm, _) => {
-            EcdsaKeyPair::from_private_key_der(algorithm, der).map(Private::Ecdsa)
+            EcdsaKeyPair::from_private_key_der(algorithm, der).map(PrivateKey::Ecdsa)
         }
-        Family::Ed25519 => Ed25519KeyPair::from_pkcs8_maybe_unchecked(der).map(Private::Ed25519),
+        Family::Ed25519 => Ed25519KeyPair::from_pkcs8_maybe_unchecked(der).map(PrivateKey::Ed25519),
         Family::Hmac(_) => unreachable!("returned above"),
     }
-    .map_err(|error| refuse(&error))
+    .map_err(|error| unreadable(&error))
 }
 
 fn load_public(method: Method, pem: &[u8]) -> Result<Vec<u8>, KeyError> {
     if matches!(method.family, Family::Hmac(_)) {
         return Ok(Vec::new());
     }
-    let refuse = |reason: String| KeyError::Unreadable("public", reason);
+    let unreadable = |reason: String| KeyError::Unreadable("public", reason);
     let pem = &*text::for_pem(pem);
     let info =
-        SubjectPublicKeyInfoDer::from_pem_slice(pem).map_err(|error| refuse(error.to_string()));
+        SubjectPublicKeyInfoDer::from_pem_slice(pem).map_err(|error| unreadable(error.to_string()));
     let info = match info {
         // As in etcd, only these two may also stand in a certificate.
         Err(no_key) if matches!(method.family, Family::Rsa(..) | Family::Ecdsa(..)) => {
             let certificate = CertificateDer::from_pem_slice(pem).map_err(|_| no_key)?;
             let info = key_in_certificate(&certificate).map(<[u8]>::to_vec);
-            info.ok_or_else(|| refuse("the file is not a valid certificate".into()))?
+            info.ok_or_else(|| unreadable("the file is not a valid certificate".into()))?
         }
         info => info?.to_vec(),
     };
-    subject_public_key(&info).ok_or_else(|| refuse("the file is not a valid public key".into()))
+    subject_public_key(&info).ok_or_else(|| unreadable("the file is not a valid public key".into()))
 }
 
 /// The SubjectPublicKeyInfo of an X.509 certificate: what follows the subject.

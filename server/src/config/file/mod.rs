@@ -15,7 +15,7 @@ use quorate_net::text::decode;
 use self::yaml::{Data, Node};
 use super::ConfigError;
 use super::flags::{Flag, Kind, Section, find};
-use super::former::{Former, find_former};
+use super::legacy::{LegacyFlag, find_legacy};
 use super::notice::Notice;
 use super::settings::{Settings, Value};
 
@@ -165,8 +165,8 @@ pub(super) fn read(path: &str, notices: &mut Vec<Notice>) -> Result<Settings, Co
 }
 
 fn parse(text: &str, notices: &mut Vec<Notice>) -> Result<Settings, ConfigError> {
-    let misread = |error: String| {
-        let hint = line_with_hard_space(text);
+    let syntax_error = |error: String| {
+        let hint = line_with_non_breaking_space(text);
         let hint = hint.map_or(String::new(), |line| {
             format!("; line {line} contains a non-breaking space, replace it with a normal space")
         });
@@ -178,7 +178,7 @@ fn parse(text: &str, notices: &mut Vec<Notice>) -> Result<Settings, ConfigError>
     };
     let mut settings = Settings::default();
     if let Some(document) = yaml::parse(text)
-        .map_err(misread)?
+        .map_err(syntax_error)?
         .filter(|it| !is_null(it))
     {
         add_group("", &document, &mut settings, notices)?;
@@ -187,7 +187,7 @@ fn parse(text: &str, notices: &mut Vec<Notice>) -> Result<Settings, ConfigError>
 }
 
 /// Text from web pages has spaces that look like any other.
-fn line_with_hard_space(text: &str) -> Option<usize> {
+fn line_with_non_breaking_space(text: &str) -> Option<usize> {
     let found = text.lines().position(|line| line.contains('\u{a0}'));
     found.map(|line| line + 1)
 }
@@ -199,17 +199,17 @@ fn add_group(
     notices: &mut Vec<Notice>,
 ) -> Result<(), ConfigError> {
     let Data::Mapping(pairs) = &node.data else {
-        let place = if group.is_empty() {
+        let section = if group.is_empty() {
             "configuration file"
         } else {
             group
         };
-        let reason = format!("invalid {place}: expected a mapping of keys to values");
-        return Err(at(node, &reason));
+        let reason = format!("invalid {section}: expected a mapping of keys to values");
+        return Err(error_at(node, &reason));
     };
     for (key_node, value) in pairs.iter() {
         let Some(key) = key_node.text() else {
-            return Err(at(
+            return Err(error_at(
                 key_node,
                 "keys in the configuration file must be strings",
             ));
@@ -228,29 +228,30 @@ fn add_group(
             add_group(&path, value, settings, notices)?;
         } else if is_null(value) {
             // The default stays.
-        } else if let Some(flag) = flag_of(group, &key) {
-            let value = read_value(&path, flag, value).map_err(|reason| at(value, &reason))?;
+        } else if let Some(flag) = flag_for_key(group, &key) {
+            let value =
+                read_value(&path, flag, value).map_err(|reason| error_at(value, &reason))?;
             if let Some(value) = value {
                 settings.set_value(flag, value);
             }
-        } else if let Some(former) = find_former(&key).filter(|_| group.is_empty()) {
-            add_former(&path, former, value, settings, notices)?;
+        } else if let Some(legacy) = find_legacy(&key).filter(|_| group.is_empty()) {
+            add_legacy_key(&path, legacy, value, settings, notices)?;
         } else if !is_group {
-            notices.push(unknown(path));
+            notices.push(unknown_key_notice(path));
         }
     }
     Ok(())
 }
 
-fn unknown(path: String) -> Notice {
+fn unknown_key_notice(path: String) -> Notice {
     Notice::warn("unknown key in the configuration file", vec![("key", path)])
 }
 
-fn at(node: &Node, reason: &str) -> ConfigError {
+fn error_at(node: &Node, reason: &str) -> ConfigError {
     ConfigError(format!("{reason} (line {})", node.line))
 }
 
-fn flag_of(group: &str, key: &str) -> Option<&'static Flag> {
+fn flag_for_key(group: &str, key: &str) -> Option<&'static Flag> {
     let nested = |name: &str| NESTED.iter().any(|(_, _, flag)| *flag == name);
     match group {
         "" => find(key).filter(|flag| {
@@ -266,27 +267,27 @@ fn flag_of(group: &str, key: &str) -> Option<&'static Flag> {
 }
 
 /// A key of older versions.
-fn add_former(
+fn add_legacy_key(
     path: &str,
-    former: &'static Former,
+    legacy: &'static LegacyFlag,
     node: &Node,
     settings: &mut Settings,
     notices: &mut Vec<Notice>,
 ) -> Result<(), ConfigError> {
-    let value = match former.flag() {
-        Some(flag) => read_value(path, flag, node).map_err(|reason| at(node, &reason))?,
+    let value = match legacy.renamed_flag() {
+        Some(flag) => read_value(path, flag, node).map_err(|reason| error_at(node, &reason))?,
         None => {
             let text = node.text().unwrap_or_default();
-            let switch = old_bool(text).map(|on| on.to_string());
-            let value = former.parse(switch.as_deref().unwrap_or(text));
-            value
-                .transpose()
-                .map_err(|reason| at(node, &format!("configuration file: {path}: {reason}")))?
+            let as_bool = parse_yaml_1_1_bool(text).map(|on| on.to_string());
+            let value = legacy.parse(as_bool.as_deref().unwrap_or(text));
+            value.transpose().map_err(|reason| {
+                error_at(node, &format!("configuration file: {path}: {reason}"))
+            })?
         }
     };
     match value {
-        Some(value) => settings.set_former(former, value),
-        None => notices.push(unknown(path.to_owned())),
+        Some(value) => settings.set_legacy(legacy, value),
+        None => notices.push(unknown_key_notice(path.to_owned())),
     }
     Ok(())
 }
@@ -327,18 +328,20 @@ fn read_value(path: &str, flag: &'static Flag, node: &Node) -> Result<Option<Val
     }
     let text = texts.join(",");
     Ok(Some(match flag.kind {
-        Kind::Bool => Value::Bool(old_bool(&text).ok_or_else(|| mismatch("true or false"))?),
+        Kind::Bool => {
+            Value::Bool(parse_yaml_1_1_bool(&text).ok_or_else(|| mismatch("true or false"))?)
+        }
         Kind::Unsigned(max) => {
-            let number = whole_number(&text).ok_or_else(|| mismatch("an integer"))?;
+            let number = parse_integer(&text).ok_or_else(|| mismatch("an integer"))?;
             let number = u64::try_from(number).ok().filter(|number| *number <= max);
             Value::Unsigned(number.ok_or_else(|| mismatch(&format!("a number from 0 to {max}")))?)
         }
         Kind::Signed => {
-            let number = whole_number(&text).and_then(|number| i64::try_from(number).ok());
+            let number = parse_integer(&text).and_then(|number| i64::try_from(number).ok());
             Value::Signed(number.ok_or_else(|| mismatch("an integer"))?)
         }
         Kind::Duration => {
-            let nanoseconds = whole_number(&text).and_then(|number| i64::try_from(number).ok());
+            let nanoseconds = parse_integer(&text).and_then(|number| i64::try_from(number).ok());
             let read = nanoseconds.or_else(|| duration::parse(&text).ok());
             let expected = "a duration such as 10m or an integer number of nanoseconds";
             Value::Duration(read.ok_or_else(|| mismatch(expected))?)
@@ -366,7 +369,7 @@ fn read_text(path: &str, flag: &'static Flag, text: &str) -> Result<Option<Value
 }
 
 /// A whole number in any way in which YAML or Go write one. Helm writes large ones as `8.589934592e+09`.
-fn whole_number(text: &str) -> Option<i128> {
+fn parse_integer(text: &str) -> Option<i128> {
     // YAML 1.1 allows underscores anywhere after the first character.
     let text = match text.starts_with('_') {
         true => text,
@@ -389,7 +392,7 @@ fn whole_number(text: &str) -> Option<i128> {
 }
 
 /// The words that YAML 1.1, which etcd reads, takes for truth values, and those that flags take.
-fn old_bool(text: &str) -> Option<bool> {
+fn parse_yaml_1_1_bool(text: &str) -> Option<bool> {
     match text.to_ascii_lowercase().as_str() {
         "y" | "yes" | "on" => Some(true),
         "n" | "no" | "off" => Some(false),

@@ -12,7 +12,7 @@ fn error(text: &str) -> String {
 }
 
 #[test]
-fn yaml_and_json_say_the_same() {
+fn yaml_and_json_are_equivalent() {
     let yaml = "
 # a member
 name: 'm1'
@@ -64,7 +64,7 @@ watch-progress-notify-interval: 60000000000
 }
 
 #[test]
-fn values_of_the_wrong_kind_are_refused_with_key_and_line() {
+fn type_errors_report_the_key_and_line() {
     for (text, want) in [
         (
             "heartbeat-interval: \"1OO\"",
@@ -134,7 +134,7 @@ fn values_of_the_wrong_kind_are_refused_with_key_and_line() {
 
 /// Each as etcd 3.7.4 reads it, unless it refuses it.
 #[test]
-fn one_value_may_be_written_in_many_ways() {
+fn equivalent_notations_parse_to_the_same_value() {
     let quota = |text: &str| {
         config(&format!("quota-backend-bytes: {text}"))
             .unwrap()
@@ -193,7 +193,7 @@ fn one_value_may_be_written_in_many_ways() {
 }
 
 #[test]
-fn keys_may_be_repeated_and_in_capitals_and_come_from_an_anchor() {
+fn keys_may_be_repeated_capitalized_or_merged() {
     for text in [
         "name: a\nname: m1\n",
         "Name: m1",
@@ -289,13 +289,13 @@ proptest::proptest! {
 
 /// The file of rke2 has these.
 #[test]
-fn keys_of_older_versions_are_taken_with_a_warning() {
+fn legacy_keys_are_accepted_with_a_warning() {
     let mut notices = Vec::new();
     let text = "experimental-initial-corrupt-check: true\n\
                 experimental-watch-progress-notify-interval: 5000000000\n\
                 enable-v2: true\n";
     let mut settings = parse(text, &mut notices).unwrap();
-    settings.adopt_former(&mut notices);
+    settings.apply_legacy(&mut notices);
     assert!(settings.gates().enabled("InitialCorruptCheck"));
     assert_eq!(
         settings.duration("watch-progress-notify-interval"),
@@ -306,7 +306,7 @@ fn keys_of_older_versions_are_taken_with_a_warning() {
 }
 
 #[test]
-fn a_file_may_be_saved_by_any_editor() {
+fn byte_order_mark_and_utf_16_are_accepted() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("c.yml");
     let read = |bytes: &[u8]| {
@@ -314,8 +314,8 @@ fn a_file_may_be_saved_by_any_editor() {
         read(path.to_str().unwrap(), &mut Vec::new())
     };
     let text = "\u{feff}name: m1\r\n";
-    let wide: Vec<_> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
-    for bytes in [text.as_bytes(), &wide] {
+    let utf16: Vec<_> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for bytes in [text.as_bytes(), &utf16] {
         assert_eq!(read(bytes).unwrap().text("name"), "m1");
     }
     let error = read(b"data-dir: d\nname: \xe9\n").unwrap_err().0;
@@ -330,8 +330,8 @@ fn every_flag_has_a_key_or_is_known_to_have_none() {
     {
         let nested = NESTED
             .iter()
-            .any(|(group, key, name)| *name == flag.name && flag_of(group, key).is_some());
-        let flat = flag_of("", flag.name).is_some();
+            .any(|(group, key, name)| *name == flag.name && flag_for_key(group, key).is_some());
+        let flat = flag_for_key("", flag.name).is_some();
         assert!(
             nested ^ flat ^ NOT_IN_FILES.contains(&flag.name),
             "{}",

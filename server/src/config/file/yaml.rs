@@ -54,9 +54,9 @@ pub(super) fn parse(text: &str) -> Result<Option<Node>, String> {
 
 /// libyaml-safer panics on text such as `[!tag, a]`.
 fn has_tag_before_comma(text: &str) -> bool {
-    text.match_indices('!').any(|(at, _)| {
-        let word = text[at..].split_whitespace().next().unwrap_or_default();
-        word.contains(',') && !text[..at].ends_with(char::is_alphanumeric)
+    text.match_indices('!').any(|(index, _)| {
+        let word = text[index..].split_whitespace().next().unwrap_or_default();
+        word.contains(',') && !text[..index].ends_with(char::is_alphanumeric)
     })
 }
 
@@ -84,10 +84,10 @@ fn parse_libyaml(text: &str) -> Result<Option<Node>, String> {
                 let is_plain = style == libyaml::ScalarStyle::Plain;
                 // Such a block scalar must not keep the line break that was added.
                 let is_last = event.end_mark.index > text.len() as u64;
-                let is_cut = is_last && !text.trim_end_matches(' ').ends_with(['\n', '\r']);
+                let lacks_newline = is_last && !text.trim_end_matches(' ').ends_with(['\n', '\r']);
                 let value = value
                     .strip_suffix('\n')
-                    .filter(|_| is_cut)
+                    .filter(|_| lacks_newline)
                     .unwrap_or(&value);
                 tree.scalar(value, is_plain, tag.as_deref(), anchor)
             }

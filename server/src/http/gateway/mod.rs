@@ -9,10 +9,10 @@
 //!           {"kvs":[...]}  ◄───────── one object, or a line {"result":...} for each message of a stream
 //! ```
 
+mod normalize;
 mod requests;
 mod responses;
 mod routes;
-mod spelling;
 #[cfg(not(madsim))]
 pub(crate) mod websocket;
 
@@ -30,15 +30,15 @@ use quorate_net::grpc::messages::{FRAME_HEADER_BYTES, descriptors, find_method, 
 use tonic::body::Body;
 use tonic::{Code, Status};
 
-use self::requests::Requests;
-use self::responses::Lines;
+use self::requests::RequestBody;
+use self::responses::JsonLines;
 use self::routes::ROUTES;
 use crate::rpc::Rpc;
 
 /// Headers with this prefix become metadata without it.
 const METADATA_PREFIX: &str = "grpc-metadata-";
 /// Says that a call came through the gateway: its certificate does not name a user.
-const ACCEPT: HeaderName = HeaderName::from_static("grpcgateway-accept");
+const GATEWAY_ACCEPT: HeaderName = HeaderName::from_static("grpcgateway-accept");
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
 
@@ -50,18 +50,18 @@ pub(crate) struct Services(
 
 impl Services {
     /// Those that answer a call like this.
-    pub(crate) fn new<A>(answer: impl Fn(Request<Body>) -> A + Send + Sync + 'static) -> Self
+    pub(crate) fn new<A>(handler: impl Fn(Request<Body>) -> A + Send + Sync + 'static) -> Self
     where
         A: Future<Output = Response<Body>> + Send + 'static,
     {
-        Self(Arc::new(move |call| Box::pin(answer(call))))
+        Self(Arc::new(move |call| Box::pin(handler(call))))
     }
 }
 
 /// The paths below `/v3/` and how each is translated; cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Gateway {
-    calls: Arc<Vec<(&'static str, Transcoder)>>,
+    routes: Arc<Vec<(&'static str, Transcoder)>>,
 }
 
 /// How the messages of one call are translated.
@@ -81,11 +81,11 @@ impl Gateway {
     /// The gateway to all services.
     pub fn new() -> Self {
         let pool = descriptors();
-        let calls = ROUTES
+        let routes = ROUTES
             .iter()
             .map(|&(path, rpc)| (path, Transcoder::new(&pool, rpc)));
         Self {
-            calls: Arc::new(calls.collect()),
+            routes: Arc::new(routes.collect()),
         }
     }
 
@@ -95,29 +95,29 @@ impl Gateway {
     }
 
     /// Answers a request whose path the gateway owns.
-    pub(crate) async fn answer(
+    pub(crate) async fn handle(
         &self,
         services: &Services,
         request: Request<Body>,
         body_bytes_max: usize,
     ) -> Response<Body> {
         let Some(transcoder) = self.find(request.uri().path()) else {
-            return failure(&Status::not_found("Not Found"), false);
+            return error_response(&Status::not_found("Not Found"), false);
         };
         if request.method() != Method::POST {
-            return failure(&Status::unimplemented("Method Not Allowed"), false);
+            return error_response(&Status::unimplemented("Method Not Allowed"), false);
         }
         let (head, body) = request.into_parts();
         let deadline = match deadline_of(&head.headers) {
             Ok(deadline) => deadline,
-            Err(refused) => return failure(&refused, false),
+            Err(status) => return error_response(&status, false),
         };
         let requests = if transcoder.streams_requests {
-            Requests::streaming(transcoder.request.clone(), body, body_bytes_max)
+            RequestBody::streaming(transcoder.request.clone(), body, body_bytes_max)
         } else {
-            match Requests::read(transcoder.request.clone(), body, body_bytes_max).await {
+            match RequestBody::unary(transcoder.request.clone(), body, body_bytes_max).await {
                 Ok(requests) => requests,
-                Err(refused) => return failure(&refused, transcoder.streams_responses),
+                Err(status) => return error_response(&status, transcoder.streams_responses),
             }
         };
         let mut call = Request::new(Body::new(requests));
@@ -137,7 +137,7 @@ impl Gateway {
 
     fn find(&self, path: &str) -> Option<&Transcoder> {
         let (_, path) = path.get(1..)?.split_once('/')?;
-        let found = self.calls.iter().find(|(known, _)| *known == path)?;
+        let found = self.routes.iter().find(|(known, _)| *known == path)?;
         Some(&found.1)
     }
 }
@@ -181,69 +181,72 @@ fn deadline_of(headers: &HeaderMap) -> Result<Deadline, Status> {
 }
 
 /// The metadata of the gRPC call.
-fn metadata(asked: &HeaderMap) -> HeaderMap {
+fn metadata(request_headers: &HeaderMap) -> HeaderMap {
     let mut metadata = HeaderMap::new();
-    for (name, value) in asked {
+    for (name, value) in request_headers {
         if let Some(name) = name.as_str().strip_prefix(METADATA_PREFIX)
             && let Ok(name) = HeaderName::try_from(name)
         {
             metadata.append(name, value.clone());
         }
     }
-    if let Some(authorization) = asked.get(header::AUTHORIZATION) {
+    if let Some(authorization) = request_headers.get(header::AUTHORIZATION) {
         metadata.insert(header::AUTHORIZATION, authorization.clone());
     }
-    let accept = asked.get(header::ACCEPT).cloned();
-    metadata.insert(ACCEPT, accept.unwrap_or(HeaderValue::from_static("*/*")));
+    let accept = request_headers.get(header::ACCEPT).cloned();
+    metadata.insert(
+        GATEWAY_ACCEPT,
+        accept.unwrap_or(HeaderValue::from_static("*/*")),
+    );
     metadata.insert(header::CONTENT_TYPE, GRPC);
     metadata.insert(header::TE, HeaderValue::from_static("trailers"));
     metadata
 }
 
 /// The HTTP answer for the answer of a service.
-async fn translate(transcoder: &Transcoder, answered: Response<Body>) -> Response<Body> {
-    if let Some(refused) = Status::from_header_map(answered.headers())
-        && refused.code() != Code::Ok
+async fn translate(transcoder: &Transcoder, grpc_response: Response<Body>) -> Response<Body> {
+    if let Some(status) = Status::from_header_map(grpc_response.headers())
+        && status.code() != Code::Ok
     {
-        return failure(&refused, transcoder.streams_responses);
+        return error_response(&status, transcoder.streams_responses);
     }
-    let lines = Lines::new(transcoder.response.clone(), answered.into_body());
+    let lines = JsonLines::new(transcoder.response.clone(), grpc_response.into_body());
     let body = if transcoder.streams_responses {
         Body::new(lines)
     } else {
-        match lines.only().await {
+        match lines.into_unary().await {
             Ok(text) => Body::new(Full::from(text)),
-            Err(refused) => return failure(&refused, false),
+            Err(status) => return error_response(&status, false),
         }
     };
-    let mut answer = Response::new(body);
-    let headers = answer.headers_mut();
+    let mut response = Response::new(body);
+    let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, JSON);
     headers.insert(HeaderName::from_static("grpc-metadata-content-type"), GRPC);
-    answer
+    response
 }
 
 /// The answer to a call that failed before its first message.
-fn failure(refused: &Status, is_stream: bool) -> Response<Body> {
+fn error_response(status: &Status, is_stream: bool) -> Response<Body> {
     let text = if is_stream {
-        error_line(refused)
+        error_line(status)
     } else {
-        error_object(refused).to_string().into()
+        error_object(status).to_string().into()
     };
-    let mut answer = Response::new(Body::new(Full::from(text)));
-    *answer.status_mut() = http_code(refused.code());
-    answer.headers_mut().insert(header::CONTENT_TYPE, JSON);
-    answer
+    let mut response = Response::new(Body::new(Full::from(text)));
+    *response.status_mut() = http_code(status.code());
+    response.headers_mut().insert(header::CONTENT_TYPE, JSON);
+    response
 }
 
 /// `google.rpc.Status` without details; zero values are left out, as everywhere.
-fn error_object(refused: &Status) -> serde_json::Value {
-    serde_json::json!({"code": refused.code() as i32, "message": refused.message()})
+fn error_object(status: &Status) -> serde_json::Value {
+    serde_json::json!({"code": status.code() as i32, "message": status.message()})
 }
 
 /// An error as the last line of a stream.
-fn error_line(refused: &Status) -> Bytes {
-    format!("{}\n", serde_json::json!({"error": error_object(refused)})).into()
+fn error_line(status: &Status) -> Bytes {
+    format!("{}\n", serde_json::json!({"error": error_object(status)})).into()
 }
 
 fn http_code(code: Code) -> StatusCode {

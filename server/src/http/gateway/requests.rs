@@ -14,12 +14,12 @@ use tonic::Status;
 use tonic::body::Body;
 use tracing::debug;
 
-use super::{FRAME_HEADER_BYTES, spelling};
+use super::{FRAME_HEADER_BYTES, normalize};
 
 /// The requests of one call, as the body of the gRPC call.
 #[derive(Debug)]
-pub(super) struct Requests {
-    request: MessageDescriptor,
+pub(super) struct RequestBody {
+    descriptor: MessageDescriptor,
     /// JSON that is not translated yet.
     buffer: BytesMut,
     /// A frame that was made before the body began to be read.
@@ -30,11 +30,11 @@ pub(super) struct Requests {
     bytes_max: usize,
 }
 
-impl Requests {
+impl RequestBody {
     /// As many requests as come, each as soon as it has come.
-    pub(super) fn streaming(request: MessageDescriptor, body: Body, bytes_max: usize) -> Self {
+    pub(super) fn streaming(descriptor: MessageDescriptor, body: Body, bytes_max: usize) -> Self {
         Self {
-            request,
+            descriptor,
             buffer: BytesMut::new(),
             ready: None,
             body: Some(body),
@@ -43,21 +43,21 @@ impl Requests {
     }
 
     /// The only request of a call, read to its end. No body is an empty request.
-    pub(super) async fn read(
-        request: MessageDescriptor,
+    pub(super) async fn unary(
+        descriptor: MessageDescriptor,
         body: Body,
         bytes_max: usize,
     ) -> Result<Self, Status> {
         let json = read_all(body, bytes_max).await?;
-        let frame = match next_request(&request, &json)? {
+        let frame = match next_request(&descriptor, &json)? {
             Some((frame, _)) => frame,
             None if json.iter().all(u8::is_ascii_whitespace) => {
-                frame(&DynamicMessage::new(request.clone()))
+                frame(&DynamicMessage::new(descriptor.clone()))
             }
             None => return Err(Status::invalid_argument("unexpected EOF")),
         };
         Ok(Self {
-            request,
+            descriptor,
             buffer: BytesMut::new(),
             ready: Some(frame),
             body: None,
@@ -66,8 +66,8 @@ impl Requests {
     }
 
     /// Takes a whole request out of the buffer, if there is one.
-    fn take(&mut self) -> Result<Option<Bytes>, Status> {
-        let Some((frame, used)) = next_request(&self.request, &self.buffer)? else {
+    fn take_request(&mut self) -> Result<Option<Bytes>, Status> {
+        let Some((frame, used)) = next_request(&self.descriptor, &self.buffer)? else {
             return Ok(None);
         };
         self.buffer.advance(used);
@@ -84,20 +84,20 @@ where
     let mut json = BytesMut::new();
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let Some(piece) = frame.data_ref() else {
+        let Some(chunk) = frame.data_ref() else {
             continue;
         };
-        if json.len() + piece.len() > bytes_max {
+        if json.len() + chunk.len() > bytes_max {
             return Err(Status::resource_exhausted(format!(
                 "quorate: the JSON request is larger than {bytes_max} bytes"
             )));
         }
-        json.extend_from_slice(piece);
+        json.extend_from_slice(chunk);
     }
     Ok(json)
 }
 
-impl http_body::Body for Requests {
+impl http_body::Body for RequestBody {
     type Data = Bytes;
     type Error = Infallible;
 
@@ -110,7 +110,7 @@ impl http_body::Body for Requests {
             return Poll::Ready(Some(Ok(Frame::data(frame))));
         }
         while self.body.is_some() {
-            match self.take() {
+            match self.take_request() {
                 Ok(Some(frame)) => return Poll::Ready(Some(Ok(Frame::data(frame)))),
                 Ok(None) if self.buffer.len() <= self.bytes_max => {}
                 Ok(None) => {
@@ -140,7 +140,7 @@ impl http_body::Body for Requests {
 
 /// The first request in `json` as a gRPC frame, and how many bytes of JSON it took; nothing when more are needed.
 pub(super) fn next_request(
-    request: &MessageDescriptor,
+    descriptor: &MessageDescriptor,
     json: &[u8],
 ) -> Result<Option<(Bytes, usize)>, Status> {
     // Strangers are ignored, as by etcd's gateway.
@@ -153,8 +153,8 @@ pub(super) fn next_request(
         Some(Err(error)) if error.is_eof() => return Ok(None),
         Some(Err(error)) => return Err(Status::invalid_argument(error.to_string())),
     };
-    spelling::normalize(request, &mut value);
-    let message = DynamicMessage::deserialize_with_options(request.clone(), value, &options)
+    normalize::normalize(descriptor, &mut value);
+    let message = DynamicMessage::deserialize_with_options(descriptor.clone(), value, &options)
         .map_err(|error| Status::invalid_argument(format!("proto: {error}")))?;
     Ok(Some((frame(&message), values.byte_offset())))
 }

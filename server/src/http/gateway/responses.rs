@@ -14,35 +14,35 @@ use super::{FRAME_HEADER_BYTES, error_line, frame_header};
 
 /// The responses of one call: as the body of an answer, a line for each.
 #[derive(Debug)]
-pub(super) struct Lines {
-    response: MessageDescriptor,
+pub(super) struct JsonLines {
+    descriptor: MessageDescriptor,
     /// Frames that have not come whole.
     buffer: BytesMut,
     /// `None` once everything was said.
     body: Option<Body>,
 }
 
-impl Lines {
-    pub(super) fn new(response: MessageDescriptor, body: Body) -> Self {
+impl JsonLines {
+    pub(super) fn new(descriptor: MessageDescriptor, body: Body) -> Self {
         Self {
-            response,
+            descriptor,
             buffer: BytesMut::new(),
             body: Some(body),
         }
     }
 
     /// The JSON of the only response of a call.
-    pub(super) async fn only(mut self) -> Result<Bytes, Status> {
+    pub(super) async fn into_unary(mut self) -> Result<Bytes, Status> {
         let body = self.body.take().expect("nothing was read yet");
         let collected = body.collect().await?;
-        if let Some(refused) = collected.trailers().and_then(Status::from_header_map)
-            && refused.code() != Code::Ok
+        if let Some(status) = collected.trailers().and_then(Status::from_header_map)
+            && status.code() != Code::Ok
         {
-            return Err(refused);
+            return Err(status);
         }
         self.buffer.extend_from_slice(&collected.to_bytes());
         let message = self
-            .take()?
+            .take_message()?
             .ok_or_else(|| Status::internal("quorate: the gRPC service returned no response"))?;
         let mut text = Vec::new();
         write_json(&message, &mut text)?;
@@ -50,7 +50,7 @@ impl Lines {
     }
 
     /// Takes a whole message out of the buffer.
-    fn take(&mut self) -> Result<Option<DynamicMessage>, Status> {
+    fn take_message(&mut self) -> Result<Option<DynamicMessage>, Status> {
         let Some((_, length)) = frame_header(&self.buffer) else {
             return Ok(None);
         };
@@ -59,15 +59,15 @@ impl Lines {
         }
         self.buffer.advance(FRAME_HEADER_BYTES);
         let message = self.buffer.split_to(length);
-        DynamicMessage::decode(self.response.clone(), message)
+        DynamicMessage::decode(self.descriptor.clone(), message)
             .map(Some)
             .map_err(|error| Status::internal(error.to_string()))
     }
 
     /// The lines for all whole messages in the buffer.
-    fn lines(&mut self) -> Result<Vec<u8>, Status> {
+    fn take_lines(&mut self) -> Result<Vec<u8>, Status> {
         let mut lines = Vec::new();
-        while let Some(message) = self.take()? {
+        while let Some(message) = self.take_message()? {
             lines.extend_from_slice(b"{\"result\":");
             write_json(&message, &mut lines)?;
             lines.extend_from_slice(b"}\n");
@@ -76,7 +76,7 @@ impl Lines {
     }
 }
 
-impl http_body::Body for Lines {
+impl http_body::Body for JsonLines {
     type Data = Bytes;
     type Error = Status;
 
@@ -88,9 +88,9 @@ impl http_body::Body for Lines {
             let Some(body) = &mut self.body else {
                 return Poll::Ready(None);
             };
-            let ended = match ready!(Pin::new(body).poll_frame(context)) {
+            let final_status = match ready!(Pin::new(body).poll_frame(context)) {
                 None => Some(Status::ok("")),
-                Some(Err(broken)) => Some(broken),
+                Some(Err(error)) => Some(error),
                 Some(Ok(frame)) => match frame.into_data() {
                     Ok(frames) => {
                         self.buffer.extend_from_slice(&frames);
@@ -102,14 +102,14 @@ impl http_body::Body for Lines {
                         .or(Some(Status::ok(""))),
                 },
             };
-            let (mut lines, ended) = match (self.lines(), ended) {
-                (Ok(lines), ended) => (lines, ended),
-                (Err(broken), _) => (Vec::new(), Some(broken)),
+            let (mut lines, final_status) = match (self.take_lines(), final_status) {
+                (Ok(lines), final_status) => (lines, final_status),
+                (Err(error), _) => (Vec::new(), Some(error)),
             };
-            if let Some(ended) = ended {
+            if let Some(final_status) = final_status {
                 self.body = None;
-                if ended.code() != Code::Ok {
-                    lines.extend_from_slice(&error_line(&ended));
+                if final_status.code() != Code::Ok {
+                    lines.extend_from_slice(&error_line(&final_status));
                 }
             }
             if !lines.is_empty() {

@@ -26,7 +26,7 @@ fn request<M: prost::Message + Default>(path: &str, json: &str) -> M {
     M::decode(&frame[FRAME_HEADER_BYTES..]).expect("the services can read it")
 }
 
-fn refusal(path: &str, json: &str) -> Status {
+fn parse_error(path: &str, json: &str) -> Status {
     next_request(&transcoder(path).request, json.as_bytes()).expect_err("it cannot be read")
 }
 
@@ -40,8 +40,8 @@ fn response(path: &str, message: &impl prost::Message) -> String {
 }
 
 #[test]
-fn every_path_leads_to_a_method() {
-    assert_eq!(Gateway::new().calls.len(), ROUTES.len());
+fn every_route_resolves_to_a_method() {
+    assert_eq!(Gateway::new().routes.len(), ROUTES.len());
     assert!(Gateway::new().find("/v3beta/kv/put").is_some());
     assert!(Gateway::new().find("/v3/kv/rangestream").is_none());
     let (requests, responses) = (
@@ -53,7 +53,7 @@ fn every_path_leads_to_a_method() {
 }
 
 #[test]
-fn numbers_bytes_and_enums_are_read_as_etcd_reads_them() {
+fn numbers_bytes_and_enums_are_parsed_as_in_etcd() {
     let range: pb::RangeRequest = request(
         "/v3/kv/range",
         r#"{"nokey":1,"key":"Zm9v","rangeEnd":"Zm9-","limit":"7","revision":3,"sort_order":"DESCEND","sort_target":1}"#,
@@ -68,11 +68,11 @@ fn numbers_bytes_and_enums_are_read_as_etcd_reads_them() {
         ..pb::RangeRequest::default()
     };
     assert_eq!(range, expected);
-    let respelled: pb::RangeRequest = request(
+    let alternative: pb::RangeRequest = request(
         "/v3/kv/range",
         r#"{"key":"Zm9\nv","range_end":"Zm9-","limit":"70e-1","revision":3.0,"sort_order":2.0,"sort_target":1e0}"#,
     );
-    assert_eq!(respelled, expected);
+    assert_eq!(alternative, expected);
     let nested: pb::TxnRequest = request(
         "/v3/kv/txn",
         r#"{"success":[{"request_put":{"key":"YQ==\r\n\r\n","lease":"1e3"}}]}"#,
@@ -86,7 +86,7 @@ fn numbers_bytes_and_enums_are_read_as_etcd_reads_them() {
 }
 
 #[test]
-fn members_of_a_oneof_are_named() {
+fn oneof_fields_are_parsed_by_name() {
     let txn: pb::TxnRequest = request(
         "/v3/kv/txn",
         r#"{"compare":[{"key":"Zm9v","result":"EQUAL","target":"VERSION","version":"1"}],"success":[{"request_put":{"key":"YQ==","lease":"5"}}]}"#,
@@ -113,7 +113,7 @@ fn members_of_a_oneof_are_named() {
 }
 
 #[test]
-fn what_is_not_the_message_is_an_invalid_argument() {
+fn malformed_json_is_an_invalid_argument() {
     for json in [
         r#"{"key":"@@@"}"#,
         r#"{"limit":"x"}"#,
@@ -123,7 +123,7 @@ fn what_is_not_the_message_is_an_invalid_argument() {
         "}",
     ] {
         assert_eq!(
-            refusal("/v3/kv/range", json).code(),
+            parse_error("/v3/kv/range", json).code(),
             Code::InvalidArgument,
             "{json}"
         );
@@ -131,7 +131,7 @@ fn what_is_not_the_message_is_an_invalid_argument() {
 }
 
 #[test]
-fn a_request_that_has_not_come_whole_is_waited_for() {
+fn incomplete_request_is_not_an_error() {
     let descriptor = transcoder("/v3/lease/keepalive").request;
     let json = br#"{"ID":77} {"ID":"78"}"#;
     for end in 1..9 {
@@ -148,7 +148,7 @@ fn a_request_that_has_not_come_whole_is_waited_for() {
 }
 
 #[test]
-fn responses_leave_zeros_out_and_write_large_numbers_as_text() {
+fn responses_omit_defaults_and_quote_64_bit_integers() {
     let range = pb::RangeResponse {
         header: Some(pb::ResponseHeader {
             cluster_id: 16_128_400_632_968_936_350,
@@ -189,93 +189,93 @@ fn responses_leave_zeros_out_and_write_large_numbers_as_text() {
 
 #[test]
 fn errors_have_a_code_and_a_message() {
-    let refused = Status::not_found("Not Found");
+    let status = Status::not_found("Not Found");
     assert_eq!(
-        error_object(&refused).to_string(),
+        error_object(&status).to_string(),
         r#"{"code":5,"message":"Not Found"}"#
     );
     assert_eq!(
-        error_line(&refused),
+        error_line(&status),
         "{\"error\":{\"code\":5,\"message\":\"Not Found\"}}\n"
     );
-    assert_eq!(http_code(refused.code()), StatusCode::NOT_FOUND);
+    assert_eq!(http_code(status.code()), StatusCode::NOT_FOUND);
 }
 
 #[test]
-fn metadata_is_what_the_caller_named_so() {
-    let mut asked = HeaderMap::new();
-    asked.insert("grpc-metadata-hasleader", HeaderValue::from_static("true"));
-    asked.insert("authorization", HeaderValue::from_static("token"));
-    asked.insert("cookie", HeaderValue::from_static("no"));
-    let metadata = metadata(&asked);
+fn only_prefixed_and_authorization_headers_become_metadata() {
+    let mut headers = HeaderMap::new();
+    headers.insert("grpc-metadata-hasleader", HeaderValue::from_static("true"));
+    headers.insert("authorization", HeaderValue::from_static("token"));
+    headers.insert("cookie", HeaderValue::from_static("no"));
+    let metadata = metadata(&headers);
     assert_eq!(metadata["hasleader"], "true");
     assert_eq!(metadata["authorization"], "token");
-    assert!(metadata.contains_key(ACCEPT));
+    assert!(metadata.contains_key(GATEWAY_ACCEPT));
     assert!(!metadata.contains_key("cookie"));
 }
 
 /// A piece of a body that tells how many like it are held.
-struct Piece {
+struct CountedChunk {
     _held: Arc<()>,
 }
 
-impl AsRef<[u8]> for Piece {
+impl AsRef<[u8]> for CountedChunk {
     fn as_ref(&self) -> &[u8] {
         b" "
     }
 }
 
 #[tokio::test]
-async fn the_pieces_of_a_body_are_not_kept() {
+async fn body_chunks_are_not_retained() {
     let held = Arc::new(());
-    let pieces = tokio_stream::iter(0..1_000).map({
+    let chunks = tokio_stream::iter(0..1_000).map({
         let held = Arc::clone(&held);
         move |number| {
             assert!(
                 Arc::strong_count(&held) <= 3,
                 "pieces are held when piece {number} is asked for"
             );
-            let piece = Bytes::from_owner(Piece {
+            let chunk = Bytes::from_owner(CountedChunk {
                 _held: Arc::clone(&held),
             });
-            Ok::<_, std::convert::Infallible>(http_body::Frame::data(piece))
+            Ok::<_, std::convert::Infallible>(http_body::Frame::data(chunk))
         }
     });
-    let body = http_body_util::StreamBody::new(pieces);
+    let body = http_body_util::StreamBody::new(chunks);
     let read = read_all(body, 1_000).await.expect("it is small enough");
     assert_eq!(read.len(), 1_000);
 }
 
 #[tokio::test]
-async fn a_body_beyond_the_limit_is_refused_before_its_end() {
+async fn oversized_body_is_rejected_before_it_ends() {
     let endless = tokio_stream::iter(std::iter::repeat(Bytes::from_static(b"12345678")));
     let body = http_body_util::StreamBody::new(
-        endless.map(|piece| Ok::<_, std::convert::Infallible>(http_body::Frame::data(piece))),
+        endless.map(|chunk| Ok::<_, std::convert::Infallible>(http_body::Frame::data(chunk))),
     );
-    let refusal = read_all(body, 1_000).await.expect_err("it has no end");
+    let error = read_all(body, 1_000).await.expect_err("it has no end");
     assert_eq!(
-        refusal.message(),
+        error.message(),
         "quorate: the JSON request is larger than 1000 bytes"
     );
 }
 
 #[test]
-fn the_paths_are_those_of_etcd() {
-    let theirs: BTreeSet<_> = include_str!("etcd-3.7.4.txt")
+fn routes_match_etcd() {
+    let etcd_paths: BTreeSet<_> = include_str!("etcd-3.7.4.txt")
         .lines()
         .filter(|line| !line.starts_with('#'))
         .map(str::to_owned)
         .collect();
-    let ours: BTreeSet<_> = ROUTES
+    let our_paths: BTreeSet<_> = ROUTES
         .iter()
         .map(|(path, ..)| format!("/v3/{path}"))
         .collect();
-    assert_eq!(ours, theirs);
-    assert!(theirs.iter().all(|path| Gateway::owns(path)));
+    assert_eq!(our_paths, etcd_paths);
+    assert!(etcd_paths.iter().all(|path| Gateway::owns(path)));
 }
 
 #[test]
-fn what_only_newer_etcds_say_is_left_out() {
+fn fields_added_after_etcd_3_7_are_omitted() {
     let header = pb::ResponseHeader {
         revision: 2,
         leader_id: 7,
@@ -295,7 +295,7 @@ fn what_only_newer_etcds_say_is_left_out() {
     let moved = pb::MoveLeaderResponse {
         header: Some(header),
     };
-    let piece = pb::SnapshotResponse {
+    let chunk = pb::SnapshotResponse {
         header: Some(header),
         remaining_bytes: 1,
         ..pb::SnapshotResponse::default()
@@ -306,7 +306,7 @@ fn what_only_newer_etcds_say_is_left_out() {
         "{}"
     );
     assert_eq!(
-        response("/v3/maintenance/snapshot", &piece),
+        response("/v3/maintenance/snapshot", &chunk),
         r#"{"remaining_bytes":"1"}"#
     );
 }

@@ -40,16 +40,16 @@ const BEARER: &str = "Bearer";
 /// The cookie that may carry a token.
 const COOKIE: &str = "token=";
 /// Messages that wait for the service to take them; then the client waits.
-const MESSAGES_WAITING_MAX: usize = 1;
+const QUEUED_MESSAGES_MAX: usize = 1;
 
 type Socket = WebSocketStream<TokioIo<Upgraded>>;
 
 /// Where a request leaves the conversation that it begins: only connections that can be turned into one have a seat.
 #[derive(Clone, Default)]
-pub(crate) struct Seat(Arc<Mutex<Option<Talk>>>);
+pub(crate) struct UpgradeSlot(Arc<Mutex<Option<WebSocketSession>>>);
 
 /// A conversation that begins once the client has been told that it may.
-pub(crate) struct Talk {
+pub(crate) struct WebSocketSession {
     upgrade: OnUpgrade,
     gateway: Gateway,
     services: Services,
@@ -58,23 +58,23 @@ pub(crate) struct Talk {
     bytes_max: usize,
 }
 
-impl Seat {
+impl UpgradeSlot {
     /// The conversation, if one was begun.
-    pub(crate) fn take(&self) -> Option<Talk> {
+    pub(crate) fn take(&self) -> Option<WebSocketSession> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 }
 
 /// Whether a request is for a websocket.
-pub(in crate::http) fn is_asked<B>(request: &Request<B>) -> bool {
+pub(in crate::http) fn is_upgrade_request<B>(request: &Request<B>) -> bool {
     let has = |name, wanted: &str| {
         let values = request.headers().get_all(name).iter();
-        let mut words = values
+        let mut tokens = values
             .filter_map(|value| value.to_str().ok())
             .flat_map(|value| value.split(','));
-        words.any(|word| word.trim().eq_ignore_ascii_case(wanted))
+        tokens.any(|token| token.trim().eq_ignore_ascii_case(wanted))
     };
-    request.extensions().get::<Seat>().is_some()
+    request.extensions().get::<UpgradeSlot>().is_some()
         && has(header::CONNECTION, "upgrade")
         && has(header::UPGRADE, "websocket")
 }
@@ -86,23 +86,23 @@ pub(in crate::http) fn accept(
     request: Request<Body>,
     bytes_max: usize,
 ) -> Response<Body> {
-    let asked = request.headers();
-    let version = asked.get(header::SEC_WEBSOCKET_VERSION);
-    let key = asked.get(header::SEC_WEBSOCKET_KEY).cloned();
+    let request_headers = request.headers();
+    let version = request_headers.get(header::SEC_WEBSOCKET_VERSION);
+    let key = request_headers.get(header::SEC_WEBSOCKET_KEY).cloned();
     if request.method() != Method::GET {
-        return refuse(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n");
+        return handshake_error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n");
     }
     let Some(key) = key.filter(|_| version.is_some_and(|version| version == VERSION)) else {
-        return refuse(StatusCode::BAD_REQUEST, "Bad Request\n");
+        return handshake_error(StatusCode::BAD_REQUEST, "Bad Request\n");
     };
-    let mut answer = Response::new(Body::default());
-    *answer.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
-    let headers = answer.headers_mut();
+    let mut response = Response::new(Body::default());
+    *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
+    let headers = response.headers_mut();
     headers.insert(header::UPGRADE, HeaderValue::from_static("websocket"));
     headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
     let accepted = HeaderValue::try_from(derive_accept_key(key.as_bytes()));
     headers.insert(header::SEC_WEBSOCKET_ACCEPT, accepted.expect("it is ASCII"));
-    let protocol = asked.get(header::SEC_WEBSOCKET_PROTOCOL);
+    let protocol = request_headers.get(header::SEC_WEBSOCKET_PROTOCOL);
     if protocol.is_some_and(|protocol| protocol.as_bytes().starts_with(BEARER.as_bytes())) {
         let name = HeaderValue::from_static(BEARER);
         headers.insert(header::SEC_WEBSOCKET_PROTOCOL, name);
@@ -110,26 +110,30 @@ pub(in crate::http) fn accept(
     let mut call = Request::new(());
     *call.method_mut() = Method::POST;
     *call.uri_mut() = request.uri().clone();
-    if let Some(authorization) = authorization(asked) {
+    if let Some(authorization) = authorization(request_headers) {
         call.headers_mut()
             .insert(header::AUTHORIZATION, authorization);
     }
-    let seat = request.extensions().get::<Seat>().cloned();
-    let talk = Talk {
+    let slot = request.extensions().get::<UpgradeSlot>().cloned();
+    let session = WebSocketSession {
         upgrade: hyper::upgrade::on(request),
         gateway: gateway.clone(),
         services: services.clone(),
         call,
         bytes_max,
     };
-    let seat = seat.expect("there was one when it was asked for");
-    *seat.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(talk);
-    answer
+    let slot = slot.expect("there was one when it was asked for");
+    *slot.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(session);
+    response
 }
 
 /// The token of a client that could set no header of its own choice: etcd takes nothing else from the request.
-fn authorization(asked: &HeaderMap) -> Option<HeaderValue> {
-    let text = |name: HeaderName| asked.get(name).and_then(|value| value.to_str().ok());
+fn authorization(request_headers: &HeaderMap) -> Option<HeaderValue> {
+    let text = |name: HeaderName| {
+        request_headers
+            .get(name)
+            .and_then(|value| value.to_str().ok())
+    };
     let mut cookies = text(header::COOKIE).unwrap_or("").split(';');
     if let Some(token) = cookies.find_map(|cookie| cookie.trim().strip_prefix(COOKIE)) {
         return HeaderValue::try_from(format!("{BEARER} {token}")).ok();
@@ -143,22 +147,22 @@ fn authorization(asked: &HeaderMap) -> Option<HeaderValue> {
     HeaderValue::try_from(value).ok()
 }
 
-fn refuse(code: StatusCode, text: &'static str) -> Response<Body> {
-    let mut answer = Response::new(Body::new(Full::from(text)));
-    *answer.status_mut() = code;
-    let headers = answer.headers_mut();
+fn handshake_error(code: StatusCode, text: &'static str) -> Response<Body> {
+    let mut response = Response::new(Body::new(Full::from(text)));
+    *response.status_mut() = code;
+    let headers = response.headers_mut();
     let kind = HeaderValue::from_static("text/plain; charset=utf-8");
     headers.insert(header::CONTENT_TYPE, kind);
     let version = HeaderValue::from_static(VERSION);
     headers.insert(header::SEC_WEBSOCKET_VERSION, version);
     let sniff = HeaderValue::from_static("nosniff");
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, sniff);
-    answer
+    response
 }
 
-impl Talk {
+impl WebSocketSession {
     /// Carries messages both ways until the client leaves or the call is over.
-    pub(crate) async fn hold(self) {
+    pub(crate) async fn run(self) {
         let upgraded = match self.upgrade.await {
             Ok(upgraded) => upgraded,
             Err(error) => {
@@ -171,58 +175,66 @@ impl Talk {
             .max_frame_size(Some(self.bytes_max));
         let io = TokioIo::new(upgraded);
         let socket = WebSocketStream::from_raw_socket(io, Role::Server, Some(config)).await;
-        let (mut speaker, listener) = socket.split();
-        let (lines, body) = mpsc::channel(MESSAGES_WAITING_MAX);
-        let goes_on = self.gateway.streams_requests(self.call.uri().path());
+        let (mut sink, source) = socket.split();
+        let (lines, body) = mpsc::channel(QUEUED_MESSAGES_MAX);
+        let is_client_streaming = self.gateway.streams_requests(self.call.uri().path());
         let body = ReceiverStream::new(body).map(|line| Ok::<_, Infallible>(Frame::data(line)));
         let call = self.call.map(|()| Body::new(StreamBody::new(body)));
-        let speaking = async {
-            let answer = self.gateway.answer(&self.services, call, self.bytes_max);
-            speak(&mut speaker, answer.await.into_body()).await;
+        let responding = async {
+            let response = self.gateway.handle(&self.services, call, self.bytes_max);
+            forward_responses(&mut sink, response.await.into_body()).await;
         };
-        select(pin!(listen(listener, lines, goes_on)), pin!(speaking)).await;
+        select(
+            pin!(forward_requests(source, lines, is_client_streaming)),
+            pin!(responding),
+        )
+        .await;
     }
 }
 
 /// Gives the client's messages to the call. One that takes a single request gets no more than that.
-async fn listen(mut listener: SplitStream<Socket>, lines: mpsc::Sender<Bytes>, goes_on: bool) {
+async fn forward_requests(
+    mut source: SplitStream<Socket>,
+    lines: mpsc::Sender<Bytes>,
+    is_client_streaming: bool,
+) {
     let mut lines = Some(lines);
-    while let Some(Ok(message)) = listener.next().await {
+    while let Some(Ok(message)) = source.next().await {
         let payload = match message {
             Message::Text(text) => Bytes::from(text),
             Message::Binary(bytes) => bytes,
             // Pings are answered, and so is the end.
             _ => continue,
         };
-        let Some(open) = &lines else { continue };
+        let Some(sender) = &lines else { continue };
         let mut line = BytesMut::from(payload);
         line.extend_from_slice(b"\n");
-        if open.send(line.freeze()).await.is_err() || !goes_on {
+        if sender.send(line.freeze()).await.is_err() || !is_client_streaming {
             lines = None;
         }
     }
 }
 
 /// Sends each line of the answer as a message, and says goodbye after the last one.
-async fn speak(speaker: &mut SplitSink<Socket, Message>, mut body: Body) {
-    let mut waiting = BytesMut::new();
+async fn forward_responses(sink: &mut SplitSink<Socket, Message>, mut body: Body) {
+    let mut buffer = BytesMut::new();
     while let Some(Ok(frame)) = body.frame().await {
-        let Ok(piece) = frame.into_data() else { break };
-        waiting.extend_from_slice(&piece);
-        while let Some(end) = waiting.iter().position(|byte| *byte == b'\n') {
-            let mut line = waiting.split_to(end + 1);
+        let Ok(chunk) = frame.into_data() else { break };
+        buffer.extend_from_slice(&chunk);
+        while let Some(end) = buffer.iter().position(|byte| *byte == b'\n') {
+            let mut line = buffer.split_to(end + 1);
             line.truncate(end);
-            if say(speaker, line).await.is_err() {
+            if send_line(sink, line).await.is_err() {
                 return;
             }
         }
     }
-    if waiting.is_empty() || say(speaker, waiting).await.is_ok() {
-        let _ = speaker.close().await;
+    if buffer.is_empty() || send_line(sink, buffer).await.is_ok() {
+        let _ = sink.close().await;
     }
 }
 
-async fn say(speaker: &mut SplitSink<Socket, Message>, line: BytesMut) -> Result<(), ()> {
+async fn send_line(sink: &mut SplitSink<Socket, Message>, line: BytesMut) -> Result<(), ()> {
     let text = Utf8Bytes::try_from(line.freeze()).map_err(drop)?;
-    speaker.send(Message::Text(text)).await.map_err(drop)
+    sink.send(Message::Text(text)).await.map_err(drop)
 }

@@ -6,50 +6,53 @@ use quorate_proto::etcdserverpb as pb;
 use tonic::Code;
 use tonic::codec::CompressionEncoding::Gzip;
 
-use super::{Echo, put};
+use super::{EchoServer, put};
 
 #[tokio::test]
-async fn a_call_is_answered_as_it_is_asked() {
-    let echo = Echo::start(1);
+async fn response_is_compressed_only_if_the_request_is() {
+    let echo = EchoServer::start(1);
     let plain = echo.client().await.accept_compressed(Gzip);
     let compressed = plain.clone().send_compressed(Gzip);
     for (mut client, encoding) in [(plain, None), (compressed, Some("gzip"))] {
-        let answer = client.put(put(100_000)).await.expect("it is legal");
-        let said = answer.metadata().get("grpc-encoding");
-        assert_eq!(said.and_then(|said| said.to_str().ok()), encoding);
-        let header = answer.into_inner().header.expect("every answer has one");
+        let response = client.put(put(100_000)).await.expect("it is legal");
+        let header_value = response.metadata().get("grpc-encoding");
+        assert_eq!(
+            header_value.and_then(|header_value| header_value.to_str().ok()),
+            encoding
+        );
+        let header = response.into_inner().header.expect("every answer has one");
         assert!(header.revision > 100_000, "the size of what was put");
     }
 }
 
 #[tokio::test]
-async fn what_is_small_only_while_it_is_compressed_is_refused() {
-    let echo = Echo::start(1);
+async fn size_limit_applies_after_decompression() {
+    let echo = EchoServer::start(1);
     let mut client: KvClient<_> = echo.client().await.send_compressed(Gzip);
     let bomb = pb::PutRequest {
         key: Bytes::from_static(b"k"),
         value: Bytes::from(vec![0; 2 << 20]),
         ..Default::default()
     };
-    let refused = client.put(bomb).await.expect_err("it is too large");
-    assert_eq!(refused.code(), Code::ResourceExhausted);
+    let error = client.put(bomb).await.expect_err("it is too large");
+    assert_eq!(error.code(), Code::ResourceExhausted);
     assert_eq!(
-        refused.message(),
+        error.message(),
         "grpc: received message after decompression larger than max 2097152"
     );
 }
 
 #[tokio::test]
-async fn an_unknown_encoding_is_refused_by_its_name() {
-    let echo = Echo::start(1);
+async fn unknown_encoding_is_named_in_the_error() {
+    let echo = EchoServer::start(1);
     let mut call = tonic::Request::new(put(1));
     let encoding = "odd".parse().expect("it is ASCII");
     call.metadata_mut().insert("grpc-encoding", encoding);
-    let refused = echo.client().await.put(call).await;
-    let refused = refused.expect_err("nobody can read it");
-    assert_eq!(refused.code(), Code::Unimplemented);
+    let error = echo.client().await.put(call).await;
+    let error = error.expect_err("nobody can read it");
+    assert_eq!(error.code(), Code::Unimplemented);
     assert_eq!(
-        refused.message(),
+        error.message(),
         r#"grpc: Decompressor is not installed for grpc-encoding "odd""#
     );
 }

@@ -7,7 +7,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::{Echo, PATIENCE, put};
+use super::{EchoServer, TEST_TIMEOUT, put};
 use crate::state::Limits;
 
 const DATA: u8 = 0;
@@ -26,7 +26,7 @@ const END_HEADERS: u8 = 4;
 const INITIAL_WINDOW_SIZE: u16 = 4;
 
 /// A connection whose frames are written one by one.
-struct Wire {
+struct RawClient {
     stream: TcpStream,
     /// The frames that leave together.
     outgoing: Vec<u8>,
@@ -39,15 +39,15 @@ struct Frame {
     payload: Vec<u8>,
 }
 
-impl Wire {
-    async fn connect(echo: &Echo) -> Self {
+impl RawClient {
+    async fn connect(echo: &EchoServer) -> Self {
         let stream = TcpStream::connect(echo.address).await;
-        let mut wire = Self {
+        let mut client = Self {
             stream: stream.expect("it listens"),
             outgoing: b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec(),
         };
-        wire.push(SETTINGS, 0, 0, &[]);
-        wire
+        client.push(SETTINGS, 0, 0, &[]);
+        client
     }
 
     fn push(&mut self, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
@@ -110,12 +110,12 @@ impl Wire {
                 payload,
             })
         };
-        let frame = timeout(PATIENCE, reading).await.expect("it answers");
+        let frame = timeout(TEST_TIMEOUT, reading).await.expect("it answers");
         frame.expect("the connection is open")
     }
 
     /// Sends what was pushed, and waits until the server has worked it off, which must not end the connection.
-    async fn must_last(&mut self) {
+    async fn assert_alive(&mut self) {
         self.push(PING, 0, 0, b"are you?");
         self.send().await;
         loop {
@@ -146,58 +146,58 @@ fn streams(count: u32) -> impl Iterator<Item = u32> {
 }
 
 #[tokio::test]
-async fn calls_that_are_cancelled_at_once_end_alone() {
+async fn rapid_cancellations_do_not_close_the_connection() {
     let limits = Limits {
         concurrent_streams_max: 10,
         ..Limits::default()
     };
-    let echo = Echo::with_limits(1, limits);
-    let mut wire = Wire::connect(&echo).await;
+    let echo = EchoServer::with_limits(1, limits);
+    let mut client = RawClient::connect(&echo).await;
     for stream in streams(300) {
-        wire.push_call(stream, "/etcdserverpb.KV/Range");
-        wire.push(RST_STREAM, 0, stream, &8_u32.to_be_bytes());
+        client.push_call(stream, "/etcdserverpb.KV/Range");
+        client.push(RST_STREAM, 0, stream, &8_u32.to_be_bytes());
     }
-    wire.must_last().await;
+    client.assert_alive().await;
 }
 
 #[tokio::test]
-async fn bodies_that_come_after_the_answer_are_ignored() {
-    let echo = Echo::start(1);
-    let mut wire = Wire::connect(&echo).await;
+async fn request_bodies_after_the_response_are_ignored() {
+    let echo = EchoServer::start(1);
+    let mut client = RawClient::connect(&echo).await;
     let calls = 1_200;
     for stream in streams(calls) {
-        wire.push_call(stream, "/no.Such/Call");
+        client.push_call(stream, "/no.Such/Call");
     }
-    wire.send().await;
-    let mut answered = 0;
-    while answered < calls {
-        let frame = wire.receive().await;
-        answered += u32::from(frame.kind == HEADERS && frame.flags & END_STREAM != 0);
+    client.send().await;
+    let mut responses = 0;
+    while responses < calls {
+        let frame = client.receive().await;
+        responses += u32::from(frame.kind == HEADERS && frame.flags & END_STREAM != 0);
         assert!(frame.stream < 2 * calls);
     }
     for stream in streams(calls) {
-        wire.push(DATA, END_STREAM, stream, &[0; 5]);
+        client.push(DATA, END_STREAM, stream, &[0; 5]);
     }
-    wire.must_last().await;
+    client.assert_alive().await;
 }
 
 #[tokio::test]
-async fn a_window_full_of_the_smallest_messages_may_wait() {
-    let echo = Echo::start(1);
-    let mut wire = Wire::connect(&echo).await;
-    let window = wire.stream_window().await;
-    wire.push_call(1, "/etcdserverpb.Lease/LeaseKeepAlive");
+async fn full_window_of_tiny_frames_does_not_close_the_connection() {
+    let echo = EchoServer::start(1);
+    let mut client = RawClient::connect(&echo).await;
+    let window = client.stream_window().await;
+    client.push_call(1, "/etcdserverpb.Lease/LeaseKeepAlive");
     // The first one is asked about, and there is no answer.
     let message = [0; 5];
     for _ in 0..window / message.len() {
-        wire.push(DATA, 0, 1, &message);
+        client.push(DATA, 0, 1, &message);
     }
-    wire.must_last().await;
+    client.assert_alive().await;
 }
 
 #[tokio::test]
 async fn a_long_token_is_read() {
-    let echo = Echo::start(1);
+    let echo = EchoServer::start(1);
     let mut client = echo.client().await;
     let mut call = tonic::Request::new(put(10));
     let token = "t".repeat(200_000).parse().expect("it is ASCII");
@@ -208,59 +208,59 @@ async fn a_long_token_is_read() {
         .expect("it is as good as a short one");
 }
 
-async fn asked_often(patience: Duration) -> (Echo, Wire) {
+async fn connect_with_fast_keepalive(ping_timeout: Duration) -> (EchoServer, RawClient) {
     let limits = Limits {
         keepalive_interval: Some(Duration::from_millis(10)),
-        keepalive_timeout: Some(patience),
+        keepalive_timeout: Some(ping_timeout),
         ..Limits::default()
     };
-    let echo = Echo::with_limits(1, limits);
-    let mut wire = Wire::connect(&echo).await;
-    wire.send().await;
-    (echo, wire)
+    let echo = EchoServer::with_limits(1, limits);
+    let mut client = RawClient::connect(&echo).await;
+    client.send().await;
+    (echo, client)
 }
 
 #[tokio::test]
-async fn a_silent_client_is_asked_again_and_again_while_it_answers() {
-    let (_echo, mut wire) = asked_often(PATIENCE).await;
+async fn idle_client_is_pinged_repeatedly() {
+    let (_echo, mut client) = connect_with_fast_keepalive(TEST_TIMEOUT).await;
     for _ in 0..3 {
-        let ping = wire.receive_next(PING).await;
-        wire.push(PING, ACK, 0, &ping.payload);
-        wire.send().await;
+        let ping = client.receive_next(PING).await;
+        client.push(PING, ACK, 0, &ping.payload);
+        client.send().await;
     }
-    wire.must_last().await;
+    client.assert_alive().await;
 }
 
 #[tokio::test]
-async fn a_client_that_answers_no_ping_is_given_up() {
-    let (_echo, mut wire) = asked_often(Duration::from_millis(10)).await;
-    wire.receive_next(GOAWAY).await;
+async fn unacknowledged_ping_closes_the_connection() {
+    let (_echo, mut client) = connect_with_fast_keepalive(Duration::from_millis(10)).await;
+    client.receive_next(GOAWAY).await;
     let mut rest = Vec::new();
-    let ended = timeout(PATIENCE, wire.stream.read_to_end(&mut rest)).await;
+    let ended = timeout(TEST_TIMEOUT, client.stream.read_to_end(&mut rest)).await;
     assert!(ended.is_ok(), "the connection ends");
 }
 
 #[tokio::test]
-async fn an_answer_waits_for_the_window_of_its_client() {
-    let echo = Echo::start(1);
-    let mut wire = Wire::connect(&echo).await;
+async fn response_respects_the_flow_control_window() {
+    let echo = EchoServer::start(1);
+    let mut client = RawClient::connect(&echo).await;
     let no_window = [&INITIAL_WINDOW_SIZE.to_be_bytes()[..], &[0; 4]].concat();
-    wire.push(SETTINGS, 0, 0, &no_window);
+    client.push(SETTINGS, 0, 0, &no_window);
     // One that is sent as one message, and one that is read from a body.
     for (stream, path, message) in [
         (1, "/etcdserverpb.KV/Put", &b"\0\0\0\0\x03\x0a\x01k"[..]),
         (3, "/grpc.health.v1.Health/Check", &[0; 5]),
     ] {
-        wire.push_call(stream, path);
-        wire.push(DATA, END_STREAM, stream, message);
-        wire.send().await;
-        assert_eq!(wire.receive_next(HEADERS).await.flags, END_HEADERS);
-        wire.push(PING, 0, 0, b"no data?");
-        wire.send().await;
-        assert_eq!(wire.receive().await.kind, PING);
-        wire.push(WINDOW_UPDATE, 0, stream, &1_000_u32.to_be_bytes());
-        wire.send().await;
-        let (data, trailers) = (wire.receive().await, wire.receive().await);
+        client.push_call(stream, path);
+        client.push(DATA, END_STREAM, stream, message);
+        client.send().await;
+        assert_eq!(client.receive_next(HEADERS).await.flags, END_HEADERS);
+        client.push(PING, 0, 0, b"no data?");
+        client.send().await;
+        assert_eq!(client.receive().await.kind, PING);
+        client.push(WINDOW_UPDATE, 0, stream, &1_000_u32.to_be_bytes());
+        client.send().await;
+        let (data, trailers) = (client.receive().await, client.receive().await);
         assert_eq!((data.kind, data.stream), (DATA, stream));
         assert_eq!(usize::from(data.payload[4]), data.payload.len() - 5);
         assert_eq!(trailers.flags, END_HEADERS | END_STREAM);

@@ -2,7 +2,7 @@
 
 mod compression;
 mod http2;
-mod lists;
+mod large_ranges;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -25,16 +25,16 @@ use crate::queue::Queue;
 use crate::state::{Limits, ServerState};
 
 /// For what happens within a second.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-struct Echo {
+struct EchoServer {
     address: SocketAddr,
     inbox: Arc<Queue<Input>>,
     threads: Vec<IoThread>,
 }
 
 /// Answers each proposal with a put whose revision is the size of the entry.
-fn answer(inbox: &Queue<Input>, mailboxes: &[Arc<Mailbox>]) {
+fn run_fake_node(inbox: &Queue<Input>, mailboxes: &[Arc<Mailbox>]) {
     let mut inputs = Vec::new();
     let mut replies: Vec<Vec<Reply>> = mailboxes.iter().map(|_| Vec::new()).collect();
     while inbox.take(&mut inputs, None) {
@@ -67,7 +67,7 @@ fn answer(inbox: &Queue<Input>, mailboxes: &[Arc<Mailbox>]) {
     }
 }
 
-impl Echo {
+impl EchoServer {
     fn start(threads: usize) -> Self {
         Self::with_limits(threads, Limits::default())
     }
@@ -82,7 +82,7 @@ impl Echo {
         let mailboxes: Vec<_> = (0..threads).map(|_| Arc::new(Mailbox::default())).collect();
         std::thread::spawn({
             let (inbox, mailboxes) = (Arc::clone(&inbox), mailboxes.clone());
-            move || answer(&inbox, &mailboxes)
+            move || run_fake_node(&inbox, &mailboxes)
         });
         let threads: Vec<_> = mailboxes
             .into_iter()
@@ -108,11 +108,11 @@ impl Echo {
             inbox,
             threads,
         }
-        .accepting(listener)
+        .start_accepting(listener)
     }
 
     /// Connections are handed out by the test itself.
-    fn accepting(self, listener: std::net::TcpListener) -> Self {
+    fn start_accepting(self, listener: std::net::TcpListener) -> Self {
         let senders: Vec<_> = self.threads.iter().map(IoThread::entry).collect();
         listener.set_nonblocking(true).expect("it is a socket");
         let listener = tokio::net::TcpListener::from_std(listener).expect("in a runtime");
@@ -142,8 +142,8 @@ fn put(bytes: usize) -> pb::PutRequest {
 }
 
 #[tokio::test]
-async fn every_call_of_many_connections_gets_its_own_answer() {
-    let echo = Echo::start(2);
+async fn concurrent_calls_get_their_own_responses() {
+    let echo = EchoServer::start(2);
     let mut clients = Vec::new();
     for connection in 0..4 {
         let client = echo.client().await;
@@ -153,12 +153,12 @@ async fn every_call_of_many_connections_gets_its_own_answer() {
                 // Sizes are all different: the revision tells whose answer it is.
                 let bytes = 1_000 * (connection + 1) + call;
                 async move {
-                    let answer = client
+                    let run_fake_node = client
                         .put(put(bytes))
                         .await
                         .expect("it is legal")
                         .into_inner();
-                    (bytes, answer.header.expect("every answer has one"))
+                    (bytes, run_fake_node.header.expect("every answer has one"))
                 }
             });
             futures_util::future::join_all(calls).await
@@ -180,8 +180,8 @@ async fn every_call_of_many_connections_gets_its_own_answer() {
 }
 
 #[tokio::test]
-async fn garbage_ends_its_own_connection_only() {
-    let echo = Echo::start(1);
+async fn invalid_input_closes_only_its_own_connection() {
+    let echo = EchoServer::start(1);
     let mut client = echo.client().await;
     for garbage in [
         &b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\nxxxxxxxxxxxxxxxxxxxxx"[..],
@@ -201,7 +201,7 @@ async fn garbage_ends_its_own_connection_only() {
 }
 
 /// The value of a setting (RFC 9113, section 6.5.2) that the server tells its clients.
-async fn setting(echo: &Echo, wanted: u16) -> Option<u32> {
+async fn setting(echo: &EchoServer, wanted: u16) -> Option<u32> {
     let mut stream = tokio::net::TcpStream::connect(echo.address)
         .await
         .expect("it listens");
@@ -221,13 +221,13 @@ async fn setting(echo: &Echo, wanted: u16) -> Option<u32> {
 
 #[tokio::test]
 async fn the_streams_of_a_connection_are_limited_without_a_flag() {
-    let max_concurrent_streams = setting(&Echo::start(1), 3).await;
+    let max_concurrent_streams = setting(&EchoServer::start(1), 3).await;
     assert_eq!(max_concurrent_streams, Some(16_384));
 }
 
 #[tokio::test]
-async fn http1_is_told_from_http2() {
-    let echo = Echo::start(1);
+async fn http1_is_detected_from_a_split_request() {
+    let echo = EchoServer::start(1);
     let mut stream = tokio::net::TcpStream::connect(echo.address)
         .await
         .expect("it listens");
@@ -235,37 +235,37 @@ async fn http1_is_told_from_http2() {
     // In two pieces: the first alone could still become either.
     stream.write_all(&request[..1]).await.expect("it reads");
     stream.write_all(&request[1..]).await.expect("it reads");
-    let mut answer = String::new();
+    let mut run_fake_node = String::new();
     stream
-        .read_to_string(&mut answer)
+        .read_to_string(&mut run_fake_node)
         .await
         .expect("it answers");
-    assert!(answer.starts_with("HTTP/1.1 404"), "{answer}");
+    assert!(run_fake_node.starts_with("HTTP/1.1 404"), "{run_fake_node}");
 }
 
 #[tokio::test]
-async fn over_http2_pages_have_a_date_and_calls_have_none() {
-    let echo = Echo::start(1);
-    let answer = echo.client().await.put(put(1)).await.expect("it is legal");
-    assert!(!answer.metadata().contains_key("date"));
+async fn date_header_is_set_for_http_endpoints_but_not_grpc() {
+    let echo = EchoServer::start(1);
+    let run_fake_node = echo.client().await.put(put(1)).await.expect("it is legal");
+    assert!(!run_fake_node.metadata().contains_key("date"));
     let endpoint = tonic::transport::Endpoint::new(format!("http://{}", echo.address));
     let channel = endpoint.expect("it is a URL").connect_lazy();
     let request = http::Request::get("/version").body(tonic::body::Body::empty());
-    let page = tower::ServiceExt::oneshot(channel, request.expect("it is legal")).await;
-    let page = page.expect("it listens");
-    let date = page.headers()["date"].to_str().expect("it is text");
+    let response = tower::ServiceExt::oneshot(channel, request.expect("it is legal")).await;
+    let response = response.expect("it listens");
+    let date = response.headers()["date"].to_str().expect("it is text");
     assert!(httpdate::parse_http_date(date).is_ok(), "{date}");
-    let length = page.headers()["content-length"].clone();
-    let body = http_body_util::BodyExt::collect(page.into_body()).await;
+    let length = response.headers()["content-length"].clone();
+    let body = http_body_util::BodyExt::collect(response.into_body()).await;
     assert_eq!(length, body.expect("it ends").to_bytes().len().to_string());
 }
 
 #[tokio::test]
-async fn headers_of_http1_have_an_end() {
-    let echo = Echo::start(1);
+async fn http1_header_size_is_limited() {
+    let echo = EchoServer::start(1);
     let start = "GET /nowhere HTTP/1.1\r\nhost: x\r\na: ";
     // What is too much is so at its last byte: a connection that is closed with bytes unread may lose its answer.
-    for (bytes, end, answered) in [
+    for (bytes, end, expected) in [
         (60_000, "\r\n\r\n", "HTTP/1.1 404"),
         (64 * 1024, "", "HTTP/1.1 431"),
     ] {
@@ -278,16 +278,16 @@ async fn headers_of_http1_have_an_end() {
             .write_all(request.as_bytes())
             .await
             .expect("it reads");
-        let mut answer = [0; 12];
-        let read = timeout(PATIENCE, stream.read_exact(&mut answer)).await;
+        let mut run_fake_node = [0; 12];
+        let read = timeout(TEST_TIMEOUT, stream.read_exact(&mut run_fake_node)).await;
         read.expect("it answers at once").expect("it answers");
-        assert_eq!(answer, answered.as_bytes());
+        assert_eq!(run_fake_node, expected.as_bytes());
     }
 }
 
 #[tokio::test]
 async fn a_client_that_reads_slowly_gets_everything() {
-    let echo = Echo::start(1);
+    let echo = EchoServer::start(1);
     let mut stream = tokio::net::TcpStream::connect(echo.address)
         .await
         .expect("it listens");
@@ -320,33 +320,35 @@ async fn a_client_that_reads_slowly_gets_everything() {
 }
 
 #[tokio::test]
-async fn a_client_that_reads_nothing_any_more_is_given_up() {
+async fn client_that_stops_reading_is_disconnected() {
     let limits = Limits {
         keepalive_interval: Some(Duration::from_millis(10)),
         keepalive_timeout: Some(Duration::from_millis(10)),
         ..Limits::default()
     };
-    let echo = Echo::with_limits(1, limits);
+    let echo = EchoServer::with_limits(1, limits);
     let mut stream = tokio::net::TcpStream::connect(echo.address)
         .await
         .expect("it listens");
     let one = b"GET /nowhere HTTP/1.1\r\nhost: x\r\n\r\n";
     // Until all buffers are full of answers, and the server reads nothing more.
     let fill = async { while stream.write_all(one).await.is_ok() {} };
-    timeout(PATIENCE, fill).await.expect("the connection ends");
+    timeout(TEST_TIMEOUT, fill)
+        .await
+        .expect("the connection ends");
 }
 
 #[tokio::test]
-async fn a_gone_node_answers_stopped() {
-    let echo = Echo::start(1);
+async fn requests_fail_after_the_node_stops() {
+    let echo = EchoServer::start(1);
     let mut client = echo.client().await;
     client.put(put(1)).await.expect("it is legal");
     echo.inbox.close();
-    let refusal = loop {
+    let error = loop {
         match client.put(put(1)).await {
             Ok(_) => {}
-            Err(refusal) => break refusal,
+            Err(error) => break error,
         }
     };
-    assert_eq!(refusal.message(), "etcdserver: server stopped");
+    assert_eq!(error.message(), "etcdserver: server stopped");
 }

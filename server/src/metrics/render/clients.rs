@@ -2,12 +2,12 @@
 
 use super::super::exposition::{Exposition, Type};
 use super::super::{Cost, Metrics};
-use crate::clock::since_first_asked;
+use crate::clock::stopwatch;
 
 /// A family, and its number for what a client has cost.
-type Column = (&'static str, &'static str, fn(&Cost) -> f64);
+type ClientMetric = (&'static str, &'static str, fn(&Cost) -> f64);
 
-const COLUMNS: [Column; 4] = [
+const CLIENT_METRICS: [ClientMetric; 4] = [
     (
         "quorate_client_processor_ratio",
         "Thread time spent on a client, in seconds per second over the last minute. Only the ten \
@@ -33,15 +33,15 @@ const COLUMNS: [Column; 4] = [
 
 impl Metrics {
     pub(super) fn write_clients(&self, out: &mut Exposition) {
-        let (clients, counted) = self.threads.largest_clients(since_first_asked());
+        let (clients, window) = self.threads.top_clients(stopwatch());
         for (client, cost) in &clients {
             let labels = [
                 ("address", client.address.as_str()),
                 ("agent", client.agent.as_str()),
                 ("user", client.user.as_str()),
             ];
-            for (name, help, number) in COLUMNS {
-                let rate = number(cost) / counted.as_secs_f64();
+            for (name, help, value_of) in CLIENT_METRICS {
+                let rate = value_of(cost) / window.as_secs_f64();
                 out.number(name, Type::Gauge, help, &labels, rate);
             }
         }

@@ -12,7 +12,7 @@ use super::exposition::{Exposition, Type};
 use super::grpc::{CODES, METHODS};
 use super::{Gauges, HealthCheck, Metrics, PeerMetrics, REQUEST_TYPES};
 use crate::config::{ETCD_VERSION, GATES};
-use crate::process::Process;
+use crate::process::ProcessStats;
 
 impl Metrics {
     /// The text of `/metrics`.
@@ -30,12 +30,12 @@ impl Metrics {
         self.write_peers(gauges, &mut out);
         self.write_grpc(&mut out);
         write_process(&mut out);
-        out.text()
+        out.into_text()
     }
 
     fn write_server(&self, gauges: &Gauges, out: &mut Exposition) {
         let flag = |value: bool| f64::from(u8::from(value));
-        let own = hex(self.identity.member.0);
+        let local = hex(self.identity.member.0);
         out.gauge(
             "etcd_server_has_leader",
             "1 if this member has a leader, 0 otherwise.",
@@ -56,7 +56,7 @@ impl Metrics {
             "etcd_server_id",
             Type::Gauge,
             help,
-            &[("server_id", &own)],
+            &[("server_id", &local)],
             1.0,
         );
         let help =
@@ -350,9 +350,9 @@ impl Metrics {
     }
 
     fn write_peers(&self, gauges: &Gauges, out: &mut Exposition) {
-        let own = hex(self.identity.member.0);
+        let local = hex(self.identity.member.0);
         for member in &gauges.members {
-            let labels = [("Local", own.as_str()), ("Remote", &hex(member.0))];
+            let labels = [("Local", local.as_str()), ("Remote", &hex(member.0))];
             out.number(
                 "etcd_network_known_peers",
                 Type::Gauge,
@@ -368,7 +368,7 @@ impl Metrics {
             .clone();
         for (member, peer) in peers {
             let remote = hex(member.0);
-            write_peer(&own, &remote, &peer, out);
+            write_peer(&local, &remote, &peer, out);
             work::write_snapshots(&remote, &peer, out);
         }
     }
@@ -442,11 +442,11 @@ fn hex(id: u64) -> String {
     format!("{id:x}")
 }
 
-fn write_peer(own: &str, remote: &str, peer: &Arc<PeerMetrics>, out: &mut Exposition) {
+fn write_peer(local: &str, remote: &str, peer: &Arc<PeerMetrics>, out: &mut Exposition) {
     let (to, from, link) = (
         [("To", remote)],
         [("From", remote)],
-        [("Local", own), ("Remote", remote)],
+        [("Local", local), ("Remote", remote)],
     );
     let counters = [
         (
@@ -501,7 +501,7 @@ fn write_peer(own: &str, remote: &str, peer: &Arc<PeerMetrics>, out: &mut Exposi
 }
 
 fn write_process(out: &mut Exposition) {
-    let process = Process::read();
+    let process = ProcessStats::read();
     let numbers = [
         (
             "process_cpu_seconds_total",

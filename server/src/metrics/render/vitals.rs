@@ -1,7 +1,7 @@
 //! What holds the member up, as numbers.
 
 use super::super::exposition::{Exposition, Type};
-use crate::clock::since_first_asked;
+use crate::clock::stopwatch;
 use crate::vitals::Vitals;
 
 /// The metrics of a member that is still reading its data.
@@ -9,20 +9,20 @@ pub fn render_start(vitals: &Vitals) -> String {
     let mut out = Exposition::default();
     write_vitals(vitals, &mut out);
     super::write_process(&mut out);
-    out.text()
+    out.into_text()
 }
 
 pub(super) fn write_vitals(vitals: &Vitals, out: &mut Exposition) {
-    for (phase, took) in vitals.start.phases_took() {
+    for (phase, duration) in vitals.start.phase_durations() {
         out.number(
             "quorate_start_phase_seconds",
             Type::Gauge,
             "Duration of each startup phase in seconds, including the phase in progress.",
             &[("phase", phase.name())],
-            took.as_secs_f64(),
+            duration.as_secs_f64(),
         );
     }
-    let now = since_first_asked();
+    let now = stopwatch();
     out.gauge(
         "quorate_wal_sync_in_flight_seconds",
         "Elapsed time of the WAL fsync in progress, in seconds; 0 if there is none.",
@@ -65,11 +65,11 @@ pub(super) fn write_vitals(vitals: &Vitals, out: &mut Exposition) {
             Type::Gauge,
             "Fraction of a thread's runnable time spent waiting for a CPU in the last minute.",
             &[("thread", thread)],
-            usage.waiting(),
+            usage.wait_ratio(),
         );
     }
     for certificate in vitals.certificates() {
-        for (name, help, moment) in [
+        for (name, help, timestamp) in [
             (
                 "quorate_certificate_begin_timestamp_seconds",
                 "Start of the TLS certificate's validity, as a Unix timestamp in seconds.",
@@ -82,7 +82,7 @@ pub(super) fn write_vitals(vitals: &Vitals, out: &mut Exposition) {
             ),
         ] {
             let labels = [("side", certificate.side)];
-            out.number(name, Type::Gauge, help, &labels, moment as f64);
+            out.number(name, Type::Gauge, help, &labels, timestamp as f64);
         }
     }
 }

@@ -11,9 +11,9 @@ impl Metrics {
         self.write_leases(out);
         self.write_compactions(out);
         self.write_watches(gauges, out);
-        self.write_images(out);
+        self.write_snapshot_io(out);
         self.write_learners(out);
-        self.write_own(gauges, out);
+        self.write_quorate_metrics(gauges, out);
     }
 
     fn write_applied(&self, out: &mut Exposition) {
@@ -162,14 +162,14 @@ impl Metrics {
         ] {
             out.histogram(name, help, &[], &durations);
         }
-        for (api, broken) in [
+        for (api, failures) in [
             ("watch", self.threads.sum(|thread| &thread.watch_broken)),
             (
                 "lease-keepalive",
                 self.threads.sum(|thread| &thread.keep_alive_broken),
             ),
         ] {
-            if broken > 0 {
+            if failures > 0 {
                 let labels = [("API", api), ("Type", "receive")];
                 let help = "Number of client streams that failed.";
                 out.number(
@@ -177,14 +177,14 @@ impl Metrics {
                     Type::Counter,
                     help,
                     &labels,
-                    broken as f64,
+                    failures as f64,
                 );
             }
         }
     }
 
-    fn write_images(&self, out: &mut Exposition) {
-        let (defragmentations, under_way) = self.work.defragmentations();
+    fn write_snapshot_io(&self, out: &mut Exposition) {
+        let (defragmentations, in_progress) = self.work.defragmentations();
         out.histogram(
             "etcd_disk_backend_defrag_duration_seconds",
             "Duration of Defragment calls in seconds.",
@@ -200,7 +200,7 @@ impl Metrics {
         out.gauge(
             "etcd_disk_defrag_inflight",
             "Number of defragmentations in progress.",
-            under_way as f64,
+            in_progress as f64,
         );
         for (name, help, durations) in [
             (
@@ -251,12 +251,12 @@ impl Metrics {
         if backups.is_wanted.value() == 0 {
             return;
         }
-        let behind = backups.behind();
+        let oldest_pending = backups.oldest_pending_write();
         out.gauge(
             "quorate_backup_behind_seconds",
             "Age of the oldest write that this leader has not yet backed up, in seconds; 0 if \
              there is none.",
-            behind.map_or(0.0, |since| since.elapsed().as_secs_f64()),
+            oldest_pending.map_or(0.0, |since| since.elapsed().as_secs_f64()),
         );
         out.counter(
             "quorate_backup_failures_total",
@@ -288,7 +288,7 @@ impl Metrics {
     }
 
     /// What etcd has nothing like.
-    fn write_own(&self, gauges: &Gauges, out: &mut Exposition) {
+    fn write_quorate_metrics(&self, gauges: &Gauges, out: &mut Exposition) {
         self.write_backups(out);
         out.counter(
             "quorate_backup_spilled_bytes_total",

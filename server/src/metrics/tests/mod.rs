@@ -12,13 +12,13 @@ use crate::vitals::{Certificate, Phase};
 
 /// A family as its text tells: type, labels, bounds.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Shape {
+struct FamilySchema {
     kind: String,
     labels: BTreeSet<String>,
     bounds: Vec<String>,
 }
 
-fn real() -> BTreeMap<String, Shape> {
+fn etcd_families() -> BTreeMap<String, FamilySchema> {
     let list = |text: &str| -> Vec<String> {
         text.split(',')
             .filter(|item| *item != "-")
@@ -36,7 +36,7 @@ fn real() -> BTreeMap<String, Shape> {
             let labels = list(labels).into_iter().collect();
             (
                 name.to_owned(),
-                Shape {
+                FamilySchema {
                     kind: kind.to_owned(),
                     labels,
                     bounds: list(bounds),
@@ -47,17 +47,17 @@ fn real() -> BTreeMap<String, Shape> {
 }
 
 /// Reads the text as a scraper does; a line that fits no family fails.
-fn shapes(text: &str) -> BTreeMap<String, Shape> {
-    let mut shapes = BTreeMap::<String, Shape>::new();
+fn parse_families(text: &str) -> BTreeMap<String, FamilySchema> {
+    let mut families = BTreeMap::<String, FamilySchema>::new();
     for line in text.lines() {
         if let Some(rest) = line.strip_prefix("# TYPE ") {
             let (name, kind) = rest.split_once(' ').unwrap();
-            let shape = Shape {
+            let schema = FamilySchema {
                 kind: kind.to_owned(),
-                ..Shape::default()
+                ..FamilySchema::default()
             };
             assert!(
-                shapes.insert(name.to_owned(), shape).is_none(),
+                families.insert(name.to_owned(), schema).is_none(),
                 "{name} twice"
             );
             continue;
@@ -76,27 +76,27 @@ fn shapes(text: &str) -> BTreeMap<String, Shape> {
             .iter()
             .find_map(|suffix| {
                 name.strip_suffix(suffix)
-                    .filter(|base| shapes.contains_key(*base))
+                    .filter(|base| families.contains_key(*base))
             })
             .unwrap_or(name);
-        let shape = shapes
+        let schema = families
             .get_mut(family)
             .unwrap_or_else(|| panic!("{line} has no family"));
         for pair in labels.split("\",").filter(|pair| !pair.is_empty()) {
             let (label, value) = pair.split_once("=\"").unwrap();
             let value = value.trim_end_matches('"');
             if label != "le" {
-                shape.labels.insert(label.to_owned());
-            } else if !shape.bounds.iter().any(|bound| bound == value) {
-                shape.bounds.push(value.to_owned());
+                schema.labels.insert(label.to_owned());
+            } else if !schema.bounds.iter().any(|bound| bound == value) {
+                schema.bounds.push(value.to_owned());
             }
         }
     }
-    shapes
+    families
 }
 
 /// Metrics of which every family has been used, so that it shows.
-fn used() -> (Metrics, Gauges) {
+fn populated_metrics() -> (Metrics, Gauges) {
     let member = MemberId(0x2e12_59d4_15f2_a040);
     let identity = Identity {
         member,
@@ -117,11 +117,12 @@ fn used() -> (Metrics, Gauges) {
     }
     thread.range_done(false, Duration::from_micros(10));
     thread.client_request(Some("3.7"), "unary");
-    thread
-        .costs
-        .add(&Arc::new(Client::at("10.0.0.7", "a/1")), Cost::default());
-    metrics.health_checked("readyz", "non_learner", true);
-    metrics.health_checked("readyz", "non_learner", false);
+    thread.costs.add(
+        &Arc::new(Client::anonymous("10.0.0.7", "a/1")),
+        Cost::default(),
+    );
+    metrics.record_health_check("readyz", "non_learner", true);
+    metrics.record_health_check("readyz", "non_learner", false);
     let link = metrics.peer(MemberId(2));
     link.round_trip.observe(Duration::from_millis(2));
     for snapshots in [&link.snapshots_sent, &link.snapshots_received] {
@@ -155,23 +156,25 @@ fn used() -> (Metrics, Gauges) {
 }
 
 /// The names of the families that a member can show.
-pub(crate) fn shown_families() -> BTreeSet<String> {
-    let (metrics, gauges) = used();
-    shapes(&metrics.render(&gauges)).into_keys().collect()
+pub(crate) fn exported_families() -> BTreeSet<String> {
+    let (metrics, gauges) = populated_metrics();
+    parse_families(&metrics.render(&gauges))
+        .into_keys()
+        .collect()
 }
 
 #[test]
 fn every_family_has_the_type_labels_and_buckets_of_etcds() {
-    let real = real();
-    let (metrics, gauges) = used();
-    for (name, shape) in shapes(&metrics.render(&gauges)) {
+    let etcd = etcd_families();
+    let (metrics, gauges) = populated_metrics();
+    for (name, schema) in parse_families(&metrics.render(&gauges)) {
         if name.starts_with("quorate_") {
             continue;
         }
-        let Some(expected) = real.get(&name) else {
+        let Some(expected) = etcd.get(&name) else {
             panic!("etcd has no {name}")
         };
-        assert_eq!(&shape, expected, "{name}");
+        assert_eq!(&schema, expected, "{name}");
     }
 }
 
@@ -179,9 +182,9 @@ fn every_family_has_the_type_labels_and_buckets_of_etcds() {
 fn the_documentation_names_exactly_the_metrics_that_are_absent() {
     let documentation = include_str!("../../../../docs/reference/compatibility.md");
     let section = { documentation.split("## Metrics").nth(1) }.expect("there is such a section");
-    let (real, shown) = (real(), shown_families());
+    let (etcd, exported) = (etcd_families(), exported_families());
     let mut absent = BTreeSet::new();
-    let mut own = BTreeSet::new();
+    let mut quorate_only = BTreeSet::new();
     for row in section
         .split("\n## ")
         .next()
@@ -194,24 +197,28 @@ fn the_documentation_names_exactly_the_metrics_that_are_absent() {
         };
         for name in names.split('`').skip(1).step_by(2) {
             let is_absent = difference.starts_with("absent");
-            assert_eq!(is_absent, !shown.contains(name), "{name}: {difference}");
-            if !real.contains_key(name) {
-                own.insert(name.to_owned());
+            assert_eq!(is_absent, !exported.contains(name), "{name}: {difference}");
+            if !etcd.contains_key(name) {
+                quorate_only.insert(name.to_owned());
             } else if is_absent {
                 absent.insert(name.to_owned());
             }
         }
     }
-    for name in real.keys() {
-        let is_there = shown.contains(name) || absent.contains(name);
-        assert!(is_there, "{name} is neither shown nor said to be absent");
+    for name in etcd.keys() {
+        let is_covered = exported.contains(name) || absent.contains(name);
+        assert!(is_covered, "{name} is neither shown nor said to be absent");
     }
-    let ours = { shown.into_iter() }.filter(|name| !real.contains_key(name));
-    assert_eq!(own, ours.collect(), "the metrics that etcd does not have");
+    let ours = { exported.into_iter() }.filter(|name| !etcd.contains_key(name));
+    assert_eq!(
+        quorate_only,
+        ours.collect(),
+        "the metrics that etcd does not have"
+    );
 }
 
 #[test]
-fn grpc_methods_are_there_with_zeros_before_any_call() {
+fn grpc_series_are_exported_as_zero_before_any_call() {
     let identity = Identity {
         member: MemberId(1),
         gates: FeatureGates::default(),
@@ -237,8 +244,8 @@ fn grpc_methods_are_there_with_zeros_before_any_call() {
 }
 
 #[test]
-fn what_a_member_is_shows_in_its_labels() {
-    let (metrics, mut gauges) = used();
+fn member_identity_is_exported_in_labels() {
+    let (metrics, mut gauges) = populated_metrics();
     gauges.has_leader = true;
     let text = metrics.render(&gauges);
     for line in [
@@ -252,6 +259,9 @@ fn what_a_member_is_shows_in_its_labels() {
         "etcd_server_healthchecks_total{name=\"non_learner\",status=\"error\",type=\"readyz\"} 1",
         "etcd_network_peer_round_trip_time_seconds_bucket{To=\"2\",le=\"0.0032\"} 1",
     ] {
-        assert!(text.lines().any(|shown| shown == line), "{line}\n{text}");
+        assert!(
+            text.lines().any(|exported| exported == line),
+            "{line}\n{text}"
+        );
     }
 }

@@ -30,7 +30,7 @@ fn rules() -> Vec<(String, String)> {
     let rules = groups
         .iter()
         .flat_map(|group| group["rules"].as_sequence().expect("a group has rules"));
-    let said = |rule: &Yaml<'_>, field: &str| {
+    let required_field = |rule: &Yaml<'_>, field: &str| {
         let value = rule[field].as_str().unwrap_or_default().trim().to_owned();
         assert!(!value.is_empty(), "a rule without {field}");
         value
@@ -42,9 +42,9 @@ fn rules() -> Vec<(String, String)> {
                 ("annotations", "summary"),
                 ("annotations", "description"),
             ] {
-                said(&rule[part], field);
+                required_field(&rule[part], field);
             }
-            (said(rule, "alert"), said(rule, "expr"))
+            (required_field(rule, "alert"), required_field(rule, "expr"))
         })
         .collect()
 }
@@ -91,7 +91,7 @@ fn matchers(inside: &str) -> Vec<String> {
 }
 
 /// The labels of `by (…)` and `without (…)`.
-fn grouped(expression: &str) -> Vec<String> {
+fn grouping_labels(expression: &str) -> Vec<String> {
     let mut labels = Vec::new();
     for word in [" by (", " without ("] {
         for rest in expression.split(word).skip(1) {
@@ -103,54 +103,58 @@ fn grouped(expression: &str) -> Vec<String> {
 }
 
 #[test]
-fn dashboard_and_rules_ask_only_for_what_is_there() {
-    let (metrics, gauges) = used();
-    let shapes = shapes(&metrics.render(&gauges));
+fn dashboard_and_alerts_query_only_exported_metrics() {
+    let (metrics, gauges) = populated_metrics();
+    let families = parse_families(&metrics.render(&gauges));
     // What Prometheus adds to each sample.
-    let added = ["job", "instance", "pod", "le"];
+    let implicit_labels = ["job", "instance", "pod", "le"];
     let (dashboard, rules) = (dashboard(), rules());
     assert!(dashboard.len() > 40 && rules.len() > 15, "all were read");
-    for (place, expression) in dashboard.iter().chain(&rules) {
-        let mut labels: BTreeSet<String> = added.iter().map(|label| (*label).to_owned()).collect();
+    for (source, expression) in dashboard.iter().chain(&rules) {
+        let mut labels: BTreeSet<String> = implicit_labels
+            .iter()
+            .map(|label| (*label).to_owned())
+            .collect();
         let selectors = selectors(expression);
-        assert!(!selectors.is_empty(), "{place} asks for nothing");
-        for (name, wanted) in &selectors {
+        assert!(!selectors.is_empty(), "{source} asks for nothing");
+        for (name, matched_labels) in &selectors {
             let family = ["_bucket", "_sum", "_count"]
                 .iter()
                 .find_map(|suffix| name.strip_suffix(suffix))
-                .filter(|family| shapes.contains_key(*family))
+                .filter(|family| families.contains_key(*family))
                 .unwrap_or(name);
             if name == "up" {
                 continue;
             }
-            let shape = shapes
+            let schema = families
                 .get(family)
-                .unwrap_or_else(|| panic!("{place}: there is no {name}"));
-            let is_histogram = shape.kind == "histogram";
-            assert_eq!(is_histogram, family != name, "{place}: {name}");
-            labels.extend(shape.labels.iter().cloned());
-            for label in wanted {
-                let is_there = shape.labels.contains(label) || added.contains(&label.as_str());
-                assert!(is_there, "{place}: {name} has no label {label}");
+                .unwrap_or_else(|| panic!("{source}: there is no {name}"));
+            let is_histogram = schema.kind == "histogram";
+            assert_eq!(is_histogram, family != name, "{source}: {name}");
+            labels.extend(schema.labels.iter().cloned());
+            for label in matched_labels {
+                let exists =
+                    schema.labels.contains(label) || implicit_labels.contains(&label.as_str());
+                assert!(exists, "{source}: {name} has no label {label}");
             }
         }
-        for label in grouped(expression) {
-            assert!(labels.contains(&label), "{place}: no label {label}");
+        for label in grouping_labels(expression) {
+            assert!(labels.contains(&label), "{source}: no label {label}");
         }
     }
 }
 
 #[test]
-fn what_etcd_has_nothing_like_is_on_the_dashboard() {
-    let asked: BTreeSet<String> = dashboard()
+fn dashboard_shows_every_quorate_only_metric() {
+    let queried: BTreeSet<String> = dashboard()
         .iter()
         .flat_map(|(_, expression)| selectors(expression))
         .map(|(name, _)| name.trim_end_matches("_bucket").to_owned())
         .collect();
-    let own: BTreeSet<String> = shown_families()
+    let quorate_only: BTreeSet<String> = exported_families()
         .into_iter()
         .filter(|name| name.starts_with("quorate_"))
         .collect();
-    assert_eq!(own.len(), 27);
-    assert!(own.is_subset(&asked), "{own:?}");
+    assert_eq!(quorate_only.len(), 27);
+    assert!(quorate_only.is_subset(&queried), "{quorate_only:?}");
 }

@@ -11,8 +11,8 @@ use quorate_proto::{etcdserverpb as pb, v3electionpb as epb};
 use tonic::{Request, Response, Status, async_trait};
 
 use super::{
-    Place, Watching, delete, end_of, if_created_at, operation, places, prefix_of, session,
-    take_place, unknown, wait_for_older,
+    InternalWatch, QueueKeyGuard, delete, end_of, enqueue, if_created_at, operation, prefix_of,
+    queue_range, session_lease, to_unknown_status, wait_for_older,
 };
 use crate::event_loop::EventLoop;
 use crate::services::caller::Caller;
@@ -31,19 +31,21 @@ impl election_server::Election for Election {
         &self,
         request: Request<epb::CampaignRequest>,
     ) -> Result<Response<epb::CampaignResponse>, Status> {
-        let caller = Caller::of(&self.event_loop, &request);
-        let won = campaign(&caller, request.into_inner()).await;
-        won.map(Response::new).map_err(unknown)
+        let caller = Caller::from_request(&self.event_loop, &request);
+        let result = campaign(&caller, request.into_inner()).await;
+        result.map(Response::new).map_err(to_unknown_status)
     }
 
     async fn proclaim(
         &self,
         request: Request<epb::ProclaimRequest>,
     ) -> Result<Response<epb::ProclaimResponse>, Status> {
-        let caller = Caller::of(&self.event_loop, &request);
+        let caller = Caller::from_request(&self.event_loop, &request);
         let epb::ProclaimRequest { leader, value } = request.into_inner();
-        let leader = leader.ok_or_else(no_leader_given)?;
-        let header = proclaim(&caller, &leader, value).await.map_err(unknown)?;
+        let leader = leader.ok_or_else(missing_leader_field)?;
+        let header = proclaim(&caller, &leader, value)
+            .await
+            .map_err(to_unknown_status)?;
         Ok(Response::new(epb::ProclaimResponse { header }))
     }
 
@@ -51,9 +53,11 @@ impl election_server::Election for Election {
         &self,
         request: Request<epb::LeaderRequest>,
     ) -> Result<Response<epb::LeaderResponse>, Status> {
-        let caller = Caller::of(&self.event_loop, &request);
+        let caller = Caller::from_request(&self.event_loop, &request);
         let prefix = prefix_of(&request.into_inner().name);
-        let found = first_place(&caller, &prefix).await.map_err(unknown)?;
+        let found = read_leader(&caller, &prefix)
+            .await
+            .map_err(to_unknown_status)?;
         let kv = found.kvs.into_iter().next();
         let kv = kv.ok_or_else(|| Status::unknown("election: no leader"))?;
         Ok(Response::new(epb::LeaderResponse {
@@ -68,13 +72,13 @@ impl election_server::Election for Election {
         &self,
         request: Request<epb::LeaderRequest>,
     ) -> Result<Response<Self::ObserveStream>, Status> {
-        let caller = Caller::of(&self.event_loop, &request);
+        let caller = Caller::from_request(&self.event_loop, &request);
         let requires_leader = admission::requires_leader(request.metadata().as_ref());
         let observer = Observer {
             caller,
             prefix: prefix_of(&request.into_inner().name),
-            looks_at: Sight::Nothing,
-            seen: VecDeque::new(),
+            state: ObserverState::NeedsRead,
+            pending: VecDeque::new(),
         };
         let responses = stream::unfold(observer, |mut observer| async move {
             let response = observer.next().await?;
@@ -91,18 +95,23 @@ impl election_server::Election for Election {
         &self,
         request: Request<epb::ResignRequest>,
     ) -> Result<Response<epb::ResignResponse>, Status> {
-        let caller = Caller::of(&self.event_loop, &request);
-        let leader = request.into_inner().leader.ok_or_else(no_leader_given)?;
-        let leave = vec![delete(leader.key.clone())];
-        let resign = if_created_at(&leader.key, leader.rev, leave, Vec::new());
-        let resigned = kv::txn_for(&caller, resign).await.map_err(unknown)?;
+        let caller = Caller::from_request(&self.event_loop, &request);
+        let leader = request
+            .into_inner()
+            .leader
+            .ok_or_else(missing_leader_field)?;
+        let delete_key = vec![delete(leader.key.clone())];
+        let resign = if_created_at(&leader.key, leader.rev, delete_key, Vec::new());
+        let resigned = kv::txn_as(&caller, resign)
+            .await
+            .map_err(to_unknown_status)?;
         Ok(Response::new(epb::ResignResponse {
             header: resigned.header,
         }))
     }
 }
 
-fn no_leader_given() -> Status {
+fn missing_leader_field() -> Status {
     Status::unknown("\"leader\" field must be provided")
 }
 
@@ -110,22 +119,22 @@ async fn campaign(
     caller: &Caller,
     request: epb::CampaignRequest,
 ) -> Result<epb::CampaignResponse, Status> {
-    let lease = session(caller, request.lease).await?;
+    let lease = session_lease(caller, request.lease).await?;
     let prefix = prefix_of(&request.name);
-    let taken = take_place(caller, &prefix, lease, request.value).await?;
-    let place = Place::new(caller, taken.key.clone(), taken.taken).await?;
+    let entry = enqueue(caller, &prefix, lease, request.value).await?;
+    let guard = QueueKeyGuard::new(caller, entry.key.clone(), entry.claim_revision).await?;
     let leader = epb::LeaderKey {
         name: request.name,
-        key: taken.key,
-        rev: taken.created,
+        key: entry.key,
+        rev: entry.create_revision,
         lease,
     };
-    let waited = wait_for_older(caller, &prefix, taken.created).await;
+    let waited = wait_for_older(caller, &prefix, entry.create_revision).await;
     // A candidate whose wait failed keeps its place, and may come back; only a call that was given up gives it up.
-    place.keep();
+    guard.keep();
     waited?;
     Ok(epb::CampaignResponse {
-        header: taken.header,
+        header: entry.header,
         leader: Some(leader),
     })
 }
@@ -144,118 +153,118 @@ async fn proclaim(
     };
     let put = operation(pb::request_op::Request::RequestPut(put));
     let txn = if_created_at(&leader.key, leader.rev, vec![put], Vec::new());
-    let said = kv::txn_for(caller, txn).await?;
-    if said.succeeded {
-        Ok(said.header)
+    let response = kv::txn_as(caller, txn).await?;
+    if response.succeeded {
+        Ok(response.header)
     } else {
         Err(Status::unknown("election: not leader"))
     }
 }
 
-async fn first_place(caller: &Caller, prefix: &Bytes) -> Result<pb::RangeResponse, Status> {
+async fn read_leader(caller: &Caller, prefix: &Bytes) -> Result<pb::RangeResponse, Status> {
     let first = pb::RangeRequest {
         limit: 1,
-        ..places(prefix, pb::range_request::SortOrder::Ascend)
+        ..queue_range(prefix, pb::range_request::SortOrder::Ascend)
     };
-    kv::range_for(caller, first).await
+    kv::range_as(caller, first).await
 }
 
 /// Sees what the leaders of an election say, one after the other.
 struct Observer {
     caller: Caller,
     prefix: Bytes,
-    looks_at: Sight,
+    state: ObserverState,
     /// Seen, and not told yet.
-    seen: VecDeque<epb::LeaderResponse>,
+    pending: VecDeque<epb::LeaderResponse>,
 }
 
-enum Sight {
+enum ObserverState {
     /// The queue has to be read.
-    Nothing,
+    NeedsRead,
     /// There is no candidate.
-    Queue(Watching),
+    AwaitingCandidate(InternalWatch),
     /// The place of this leader.
-    Leader(Watching),
+    WatchingLeader(InternalWatch),
 }
 
 impl Observer {
     /// The next thing that a leader says; none when the queue could not be read, which ends the stream as in etcd.
     async fn next(&mut self) -> Option<epb::LeaderResponse> {
         loop {
-            if let Some(response) = self.seen.pop_front() {
+            if let Some(response) = self.pending.pop_front() {
                 return Some(response);
             }
-            match &mut self.looks_at {
-                Sight::Nothing => self.read().await?,
-                Sight::Queue(watching) => {
-                    let response = watching.events().await;
-                    self.see_candidate(response);
+            match &mut self.state {
+                ObserverState::NeedsRead => self.read().await?,
+                ObserverState::AwaitingCandidate(watch) => {
+                    let response = watch.next_events().await;
+                    self.on_queue_events(response);
                 }
-                Sight::Leader(watching) => {
-                    let response = watching.events().await;
-                    self.hear(response);
+                ObserverState::WatchingLeader(watch) => {
+                    let response = watch.next_events().await;
+                    self.on_leader_events(response);
                 }
             }
         }
     }
 
     async fn read(&mut self) -> Option<()> {
-        let found = first_place(&self.caller, &self.prefix).await.ok()?;
+        let found = read_leader(&self.caller, &self.prefix).await.ok()?;
         let header = found.header?;
         match found.kvs.into_iter().next() {
-            Some(kv) => self.see(header, kv),
+            Some(kv) => self.on_leader(header, kv),
             None => {
                 let end = end_of(&self.prefix);
-                let queue = Watching::range(
+                let queue = InternalWatch::range(
                     self.caller.event_loop(),
                     self.prefix.clone(),
                     end,
                     header.revision,
                 );
-                self.looks_at = Sight::Queue(queue);
+                self.state = ObserverState::AwaitingCandidate(queue);
             }
         }
         Some(())
     }
 
-    fn see_candidate(&mut self, response: Option<pb::WatchResponse>) {
+    fn on_queue_events(&mut self, response: Option<pb::WatchResponse>) {
         let Some(response) = response else {
-            self.looks_at = Sight::Nothing;
+            self.state = ObserverState::NeedsRead;
             return;
         };
         let puts = |event: &Event| event.r#type() == EventType::Put;
         let first = response.events.into_iter().find(puts);
         if let (Some(kv), Some(header)) = (first.and_then(|event| event.kv), response.header) {
             let revision = kv.mod_revision;
-            self.see(pb::ResponseHeader { revision, ..header }, kv);
+            self.on_leader(pb::ResponseHeader { revision, ..header }, kv);
         }
     }
 
     /// There is a leader: what it says now, and from now on.
-    fn see(&mut self, header: pb::ResponseHeader, kv: KeyValue) {
-        let watching = Watching::key(
+    fn on_leader(&mut self, header: pb::ResponseHeader, kv: KeyValue) {
+        let watch = InternalWatch::key(
             self.caller.event_loop(),
             kv.key.clone(),
             header.revision + 1,
         );
-        self.looks_at = Sight::Leader(watching);
-        self.seen.push_back(epb::LeaderResponse {
+        self.state = ObserverState::WatchingLeader(watch);
+        self.pending.push_back(epb::LeaderResponse {
             header: Some(header),
             kv: Some(kv),
         });
     }
 
-    fn hear(&mut self, response: Option<pb::WatchResponse>) {
+    fn on_leader_events(&mut self, response: Option<pb::WatchResponse>) {
         let Some(response) = response else {
-            self.looks_at = Sight::Nothing;
+            self.state = ObserverState::NeedsRead;
             return;
         };
         for event in response.events {
             if event.r#type() == EventType::Delete {
-                self.looks_at = Sight::Nothing;
+                self.state = ObserverState::NeedsRead;
                 return;
             }
-            self.seen.push_back(epb::LeaderResponse {
+            self.pending.push_back(epb::LeaderResponse {
                 header: response.header,
                 kv: event.kv,
             });

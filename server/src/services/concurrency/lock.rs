@@ -5,7 +5,7 @@ use quorate_net::grpc::v3lockpb::lock_server;
 use quorate_proto::{etcdserverpb as pb, v3lockpb};
 use tonic::{Request, Response, Status, async_trait};
 
-use super::{Place, prefix_of, session, take_place, unknown, wait_for_older};
+use super::{QueueKeyGuard, enqueue, prefix_of, session_lease, to_unknown_status, wait_for_older};
 use crate::event_loop::EventLoop;
 use crate::services::caller::Caller;
 use crate::services::kv;
@@ -22,21 +22,23 @@ impl lock_server::Lock for Lock {
         &self,
         request: Request<v3lockpb::LockRequest>,
     ) -> Result<Response<v3lockpb::LockResponse>, Status> {
-        let caller = Caller::of(&self.event_loop, &request);
+        let caller = Caller::from_request(&self.event_loop, &request);
         let locked = lock(&caller, request.into_inner()).await;
-        locked.map(Response::new).map_err(unknown)
+        locked.map(Response::new).map_err(to_unknown_status)
     }
 
     async fn unlock(
         &self,
         request: Request<v3lockpb::UnlockRequest>,
     ) -> Result<Response<v3lockpb::UnlockResponse>, Status> {
-        let caller = Caller::of(&self.event_loop, &request);
+        let caller = Caller::from_request(&self.event_loop, &request);
         let delete = pb::DeleteRangeRequest {
             key: request.into_inner().key,
             ..Default::default()
         };
-        let deleted = kv::delete_for(&caller, delete).await.map_err(unknown)?;
+        let deleted = kv::delete_as(&caller, delete)
+            .await
+            .map_err(to_unknown_status)?;
         Ok(Response::new(v3lockpb::UnlockResponse {
             header: deleted.header,
         }))
@@ -47,29 +49,29 @@ async fn lock(
     caller: &Caller,
     request: v3lockpb::LockRequest,
 ) -> Result<v3lockpb::LockResponse, Status> {
-    let lease = session(caller, request.lease).await?;
+    let lease = session_lease(caller, request.lease).await?;
     let prefix = prefix_of(&request.name);
-    let taken = take_place(caller, &prefix, lease, Bytes::new()).await?;
-    if taken.is_first {
+    let entry = enqueue(caller, &prefix, lease, Bytes::new()).await?;
+    if entry.is_first {
         return Ok(v3lockpb::LockResponse {
-            header: taken.header,
-            key: taken.key,
+            header: entry.header,
+            key: entry.key,
         });
     }
-    let place = Place::new(caller, taken.key.clone(), taken.taken).await?;
-    wait_for_older(caller, &prefix, taken.created).await?;
+    let guard = QueueKeyGuard::new(caller, entry.key.clone(), entry.claim_revision).await?;
+    wait_for_older(caller, &prefix, entry.create_revision).await?;
     // The lease may have ended meanwhile.
     let own = pb::RangeRequest {
-        key: taken.key.clone(),
+        key: entry.key.clone(),
         ..Default::default()
     };
-    let found = kv::range_for(caller, own).await?;
-    place.keep();
+    let found = kv::range_as(caller, own).await?;
+    guard.keep();
     if found.kvs.is_empty() {
         return Err(Status::unknown("mutex: session is expired"));
     }
     Ok(v3lockpb::LockResponse {
         header: found.header,
-        key: taken.key,
+        key: entry.key,
     })
 }

@@ -7,8 +7,8 @@
 //! etcd answers every error of these services with the code Unknown, whatever went wrong; so does this.
 
 mod election;
+mod internal_watch;
 mod lock;
-mod watching;
 
 use bytes::Bytes;
 use quorate_core::auth::Identity;
@@ -17,10 +17,10 @@ use quorate_proto::etcdserverpb::request_op::Request;
 use tonic::Status;
 
 pub(super) use self::election::Election;
+use self::internal_watch::InternalWatch;
 pub(super) use self::lock::Lock;
-use self::watching::Watching;
 use super::caller::Caller;
-use super::propose::propose_unheard;
+use super::propose::propose_detached;
 use super::{kv, lease, mismatch, status};
 use crate::event_loop::EventLoop;
 use crate::rpc::Rpc;
@@ -29,21 +29,21 @@ use crate::rpc::Rpc;
 const SESSION_TTL: i64 = 60;
 
 /// The error as these services show it.
-fn unknown(error: Status) -> Status {
+fn to_unknown_status(error: Status) -> Status {
     Status::unknown(error.message())
 }
 
 /// The lease that a place hangs on: the caller's, or a new one.
-async fn session(caller: &Caller, lease: i64) -> Result<i64, Status> {
+async fn session_lease(caller: &Caller, lease: i64) -> Result<i64, Status> {
     if lease != 0 {
         return Ok(lease);
     }
-    caller.may(Rpc::LeaseGrant).await?;
+    caller.authorize(Rpc::LeaseGrant).await?;
     let grant = pb::LeaseGrantRequest {
         ttl: SESSION_TTL,
         id: 0,
     };
-    Ok(lease::grant_for(caller, grant).await?.id)
+    Ok(lease::grant_as(caller, grant).await?.id)
 }
 
 /// What stands before the lease in the keys of a queue.
@@ -58,23 +58,23 @@ fn end_of(prefix: &Bytes) -> Bytes {
 
 /// A place in a queue. Unless it is kept, it is given up when it is dropped: so it ends with the call that waits in it. It
 /// stays if another call has taken it over since: a client that hears nothing asks again, with the same lease.
-struct Place {
+struct QueueKeyGuard {
     event_loop: EventLoop,
     key: Bytes,
     /// The revision at which this call took it.
-    taken: i64,
-    who: Identity,
+    claim_revision: i64,
+    identity: Identity,
     is_kept: bool,
 }
 
-impl Place {
-    async fn new(caller: &Caller, key: Bytes, taken: i64) -> Result<Self, Status> {
-        let who = caller.identity().await.map_err(|error| status(&error))?;
+impl QueueKeyGuard {
+    async fn new(caller: &Caller, key: Bytes, claim_revision: i64) -> Result<Self, Status> {
+        let identity = caller.identity().await.map_err(|error| status(&error))?;
         Ok(Self {
             event_loop: caller.event_loop().clone(),
             key,
-            taken,
-            who: who.unwrap_or_default(),
+            claim_revision,
+            identity: identity.unwrap_or_default(),
             is_kept: false,
         })
     }
@@ -84,51 +84,53 @@ impl Place {
     }
 }
 
-impl Drop for Place {
+impl Drop for QueueKeyGuard {
     fn drop(&mut self) {
         if self.is_kept {
             return;
         }
-        let is_own = pb::Compare {
+        let is_unchanged = pb::Compare {
             result: pb::compare::CompareResult::Equal.into(),
             target: pb::compare::CompareTarget::Mod.into(),
             key: self.key.clone(),
-            target_union: Some(pb::compare::TargetUnion::ModRevision(self.taken)),
+            target_union: Some(pb::compare::TargetUnion::ModRevision(self.claim_revision)),
             ..Default::default()
         };
-        let leave = pb::TxnRequest {
-            compare: vec![is_own],
+        let delete_if_unchanged = pb::TxnRequest {
+            compare: vec![is_unchanged],
             success: vec![delete(self.key.clone())],
             failure: Vec::new(),
         };
-        let who = std::mem::take(&mut self.who);
-        propose_unheard(&self.event_loop, who, |internal| internal.txn = Some(leave));
+        let identity = std::mem::take(&mut self.identity);
+        propose_detached(&self.event_loop, identity, |internal| {
+            internal.txn = Some(delete_if_unchanged)
+        });
     }
 }
 
 /// The place of a lease in a queue.
-struct Taken {
+struct QueueEntry {
     key: Bytes,
     header: Option<pb::ResponseHeader>,
     /// The revision that made it.
-    created: i64,
+    create_revision: i64,
     /// The revision at which this call took it: a later one if the lease had it already.
-    taken: i64,
+    claim_revision: i64,
     /// Whether it is the first in the queue.
     is_first: bool,
 }
 
 /// Takes a place for this lease at the end of the queue, or takes over the one that it has.
-async fn take_place(
+async fn enqueue(
     caller: &Caller,
     prefix: &Bytes,
     lease: i64,
     value: Bytes,
-) -> Result<Taken, Status> {
+) -> Result<QueueEntry, Status> {
     let key = Bytes::from([prefix, hexadecimal(lease).as_bytes()].concat());
     let first = pb::RangeRequest {
         limit: 1,
-        ..places(prefix, pb::range_request::SortOrder::Ascend)
+        ..queue_range(prefix, pb::range_request::SortOrder::Ascend)
     };
     let own = pb::RangeRequest {
         key: key.clone(),
@@ -147,7 +149,7 @@ async fn take_place(
             vec![range(first.clone()), write.clone()],
             vec![range(first.clone()), range(own.clone())],
         );
-        let response = kv::txn_for(caller, enter).await?;
+        let response = kv::txn_as(caller, enter).await?;
         let revision = response.header.as_ref().map_or(0, |header| header.revision);
         let is_new = response.succeeded;
         let mut found = response.responses.into_iter().map(|operation| {
@@ -161,36 +163,36 @@ async fn take_place(
             .next()
             .and_then(|kvs| Some(kvs.first()?.create_revision));
         if is_new {
-            return Ok(Taken {
+            return Ok(QueueEntry {
                 key,
                 header: response.header,
-                created: revision,
-                taken: revision,
+                create_revision: revision,
+                claim_revision: revision,
                 is_first: first_created.is_none(),
             });
         }
-        let before = found.next().and_then(|kvs| kvs.into_iter().next());
-        let before = before.ok_or_else(mismatch)?;
-        let created = before.create_revision;
-        let taken = Taken {
+        let existing = found.next().and_then(|kvs| kvs.into_iter().next());
+        let existing = existing.ok_or_else(mismatch)?;
+        let created = existing.create_revision;
+        let entry = QueueEntry {
             key: key.clone(),
             header: response.header,
-            created,
-            taken: before.mod_revision,
+            create_revision: created,
+            claim_revision: existing.mod_revision,
             is_first: first_created == Some(created),
         };
         // A holder that was the first from the beginning has no call that waits.
-        if before.value == value && was_first(caller, prefix, created).await {
-            return Ok(taken);
+        if existing.value == value && was_first(caller, prefix, created).await {
+            return Ok(entry);
         }
-        let take_over = if_created_at(&key, created, vec![write.clone()], Vec::new());
-        let written = kv::txn_for(caller, take_over).await?;
+        let claim = if_created_at(&key, created, vec![write.clone()], Vec::new());
+        let written = kv::txn_as(caller, claim).await?;
         // If not, the place was given up just now.
         if written.succeeded {
             let revision = written.header.as_ref().map_or(0, |header| header.revision);
-            return Ok(Taken {
-                taken: revision,
-                ..taken
+            return Ok(QueueEntry {
+                claim_revision: revision,
+                ..entry
             });
         }
     }
@@ -198,13 +200,13 @@ async fn take_place(
 
 /// Whether this place was the first one when it was made. What is compacted counts as a no.
 async fn was_first(caller: &Caller, prefix: &Bytes, created: i64) -> bool {
-    let then = pb::RangeRequest {
+    let at_creation = pb::RangeRequest {
         limit: 1,
         revision: created,
         serializable: true,
-        ..places(prefix, pb::range_request::SortOrder::Ascend)
+        ..queue_range(prefix, pb::range_request::SortOrder::Ascend)
     };
-    let found = kv::range_for(caller, then).await;
+    let found = kv::range_as(caller, at_creation).await;
     found.is_ok_and(|found| {
         let first = found.kvs.first();
         first.is_some_and(|kv| kv.create_revision == created)
@@ -214,24 +216,24 @@ async fn was_first(caller: &Caller, prefix: &Bytes, created: i64) -> bool {
 /// Waits until every place is gone that was made before this revision.
 async fn wait_for_older(caller: &Caller, prefix: &Bytes, created: i64) -> Result<(), Status> {
     loop {
-        let newest_older = pb::RangeRequest {
+        let predecessor_request = pb::RangeRequest {
             limit: 1,
             max_create_revision: created - 1,
-            ..places(prefix, pb::range_request::SortOrder::Descend)
+            ..queue_range(prefix, pb::range_request::SortOrder::Descend)
         };
-        let found = kv::range_for(caller, newest_older).await?;
-        let Some(ahead) = found.kvs.into_iter().next() else {
+        let found = kv::range_as(caller, predecessor_request).await?;
+        let Some(predecessor) = found.kvs.into_iter().next() else {
             return Ok(());
         };
         let revision = found.header.map_or(0, |header| header.revision);
-        Watching::key(caller.event_loop(), ahead.key, revision)
-            .deleted()
+        InternalWatch::key(caller.event_loop(), predecessor.key, revision)
+            .wait_for_delete()
             .await;
     }
 }
 
 /// The places of a queue by the time they were made.
-fn places(prefix: &Bytes, order: pb::range_request::SortOrder) -> pb::RangeRequest {
+fn queue_range(prefix: &Bytes, order: pb::range_request::SortOrder) -> pb::RangeRequest {
     pb::RangeRequest {
         key: prefix.clone(),
         range_end: end_of(prefix),
@@ -289,7 +291,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn leases_are_written_as_go_writes_them() {
+    fn lease_ids_are_formatted_as_in_go() {
         for (lease, text) in [(7, "7"), (0x694d_77aa, "694d77aa"), (-255, "-ff")] {
             assert_eq!(hexadecimal(lease), text);
         }

@@ -17,7 +17,7 @@ use super::requests::{
 /// The lease that a row is about; its rows grant it first.
 const LEASE: i64 = 700;
 /// No member has this id, and no lease.
-const UNKNOWN: i64 = 4711;
+const UNKNOWN_ID: i64 = 4711;
 
 /// One call, encoded.
 #[derive(Clone, Debug)]
@@ -52,13 +52,13 @@ impl Row {
 
     /// With a lease, which has a key unless that is empty.
     fn with_lease(self, key: &str) -> Self {
-        let with = self
+        let leased_row = self
             .before(call("Lease/LeaseGrant", lease_grant(LEASE)))
             .after(call("Lease/LeaseRevoke", lease_revoke(LEASE)));
         if key.is_empty() {
-            return with;
+            return leased_row;
         }
-        with.before(call(
+        leased_row.before(call(
             "KV/Put",
             pb::PutRequest {
                 lease: LEASE,
@@ -234,7 +234,7 @@ fn transactions() -> Vec<Row> {
 fn leases() -> Vec<Row> {
     let revoke = |id| lease_revoke(id);
     let renew = |id| pb::LeaseKeepAliveRequest { id };
-    let left = |id, keys| pb::LeaseTimeToLiveRequest { id, keys };
+    let time_to_live = |id, keys| pb::LeaseTimeToLiveRequest { id, keys };
     let all = pb::LeaseLeasesRequest {};
     vec![
         row("Lease/LeaseGrant", "", lease_grant(LEASE))
@@ -242,19 +242,38 @@ fn leases() -> Vec<Row> {
         row("Lease/LeaseRevoke", "no key", revoke(LEASE)).with_lease(""),
         row("Lease/LeaseRevoke", "with k/b", revoke(LEASE)).with_lease("k/b"),
         row("Lease/LeaseRevoke", "with x/b", revoke(LEASE)).with_lease("x/b"),
-        row("Lease/LeaseRevoke", "unknown", revoke(UNKNOWN)),
+        row("Lease/LeaseRevoke", "unknown", revoke(UNKNOWN_ID)),
         row("Lease/LeaseKeepAlive", "no key", renew(LEASE)).with_lease(""),
         row("Lease/LeaseKeepAlive", "with k/b", renew(LEASE)).with_lease("k/b"),
         row("Lease/LeaseKeepAlive", "with x/b", renew(LEASE)).with_lease("x/b"),
-        row("Lease/LeaseKeepAlive", "unknown", renew(UNKNOWN)),
-        row("Lease/LeaseTimeToLive", "with x/b", left(LEASE, false)).with_lease("x/b"),
-        row("Lease/LeaseTimeToLive", "keys k/b", left(LEASE, true)).with_lease("k/b"),
-        row("Lease/LeaseTimeToLive", "keys x/b", left(LEASE, true)).with_lease("x/b"),
-        row("Lease/LeaseTimeToLive", "unknown", left(UNKNOWN, false)),
+        row("Lease/LeaseKeepAlive", "unknown", renew(UNKNOWN_ID)),
+        row(
+            "Lease/LeaseTimeToLive",
+            "with x/b",
+            time_to_live(LEASE, false),
+        )
+        .with_lease("x/b"),
+        row(
+            "Lease/LeaseTimeToLive",
+            "keys k/b",
+            time_to_live(LEASE, true),
+        )
+        .with_lease("k/b"),
+        row(
+            "Lease/LeaseTimeToLive",
+            "keys x/b",
+            time_to_live(LEASE, true),
+        )
+        .with_lease("x/b"),
+        row(
+            "Lease/LeaseTimeToLive",
+            "unknown",
+            time_to_live(UNKNOWN_ID, false),
+        ),
         row(
             "Lease/LeaseTimeToLive",
             "keys, unknown",
-            left(UNKNOWN, true),
+            time_to_live(UNKNOWN_ID, true),
         ),
         row("Lease/LeaseLeases", "none", all),
         row("Lease/LeaseLeases", "one with k/b", all).with_lease("k/b"),
@@ -263,7 +282,7 @@ fn leases() -> Vec<Row> {
 }
 
 fn cluster() -> Vec<Row> {
-    let id = UNKNOWN.unsigned_abs();
+    let id = UNKNOWN_ID.unsigned_abs();
     let list = |linearizable| pb::MemberListRequest { linearizable };
     let add = |url: &str| pb::MemberAddRequest {
         peer_urls: vec![url.to_owned()],
@@ -290,18 +309,18 @@ fn maintenance() -> Vec<Row> {
     use pb::downgrade_request::DowngradeAction;
     let alarm = |action: AlarmAction| pb::AlarmRequest {
         action: action as i32,
-        member_id: UNKNOWN.unsigned_abs(),
+        member_id: UNKNOWN_ID.unsigned_abs(),
         alarm: pb::AlarmType::Nospace as i32,
     };
     let downgrade = |action: DowngradeAction, version: &str| pb::DowngradeRequest {
         action: action as i32,
         version: version.to_owned(),
     };
-    let target_id = UNKNOWN.unsigned_abs();
-    let silence = || call("Maintenance/Alarm", alarm(AlarmAction::Deactivate));
+    let target_id = UNKNOWN_ID.unsigned_abs();
+    let disarm = || call("Maintenance/Alarm", alarm(AlarmAction::Deactivate));
     vec![
         row("Maintenance/Alarm", "get", alarm(AlarmAction::Get)),
-        row("Maintenance/Alarm", "raise", alarm(AlarmAction::Activate)).after(silence()),
+        row("Maintenance/Alarm", "raise", alarm(AlarmAction::Activate)).after(disarm()),
         row("Maintenance/Alarm", "clear", alarm(AlarmAction::Deactivate)),
         row("Maintenance/Status", "", pb::StatusRequest {}),
         row("Maintenance/Defragment", "", pb::DefragmentRequest {}),
@@ -348,8 +367,8 @@ fn users() -> Vec<Row> {
         name: name.into(),
         password,
     };
-    let guest = || call("Auth/UserAdd", user_add("guest"));
-    let no_guest = || call("Auth/UserDelete", delete("guest"));
+    let add_guest = || call("Auth/UserAdd", user_add("guest"));
+    let delete_guest = || call("Auth/UserDelete", delete("guest"));
     vec![
         row("Auth/AuthStatus", "", pb::AuthStatusRequest {}),
         row("Auth/AuthEnable", "", pb::AuthEnableRequest {}),
@@ -362,23 +381,23 @@ fn users() -> Vec<Row> {
         row("Auth/Authenticate", "wrong", login("alice", "wrong".into())),
         row("Auth/Authenticate", "unknown", login("nobody", "p".into())),
         row("Auth/Authenticate", "no name", login("", "p".into())),
-        row("Auth/UserAdd", "guest", user_add("guest")).after(no_guest()),
+        row("Auth/UserAdd", "guest", user_add("guest")).after(delete_guest()),
         row("Auth/UserAdd", "there is one", user_add("alice")),
         row("Auth/UserAdd", "no name", user_add("")),
-        row("Auth/UserAdd", "no password", no_password("guest")).after(no_guest()),
+        row("Auth/UserAdd", "no password", no_password("guest")).after(delete_guest()),
         row("Auth/UserGet", "alice", get("alice")),
         row("Auth/UserGet", "stranger", get("stranger")),
         row("Auth/UserGet", "unknown", get("nobody")),
         row("Auth/UserList", "", pb::AuthUserListRequest {}),
         row("Auth/UserDelete", "guest", delete("guest"))
-            .before(guest())
-            .after(no_guest()),
+            .before(add_guest())
+            .after(delete_guest()),
         row("Auth/UserDelete", "unknown", delete("nobody")),
         row("Auth/UserChangePassword", "alice", change("alice")),
         row("Auth/UserChangePassword", "unknown", change("nobody")),
         row("Auth/UserGrantRole", "guest", user_grant("guest", "viewer"))
-            .before(guest())
-            .after(no_guest()),
+            .before(add_guest())
+            .after(delete_guest()),
         row(
             "Auth/UserGrantRole",
             "unknown role",
@@ -410,11 +429,11 @@ fn roles() -> Vec<Row> {
         key: key.to_owned().into(),
         range_end: "k0".into(),
     };
-    let guild = || call("Auth/RoleAdd", role_add("guild"));
-    let no_guild = || call("Auth/RoleDelete", delete("guild"));
+    let add_guild = || call("Auth/RoleAdd", role_add("guild"));
+    let delete_guild = || call("Auth/RoleDelete", delete("guild"));
     let granted = || call("Auth/RoleGrantPermission", role_grant("guild", Type::Read));
     vec![
-        row("Auth/RoleAdd", "guild", role_add("guild")).after(no_guild()),
+        row("Auth/RoleAdd", "guild", role_add("guild")).after(delete_guild()),
         row("Auth/RoleAdd", "there is one", role_add("keeper")),
         row("Auth/RoleAdd", "no name", role_add("")),
         row("Auth/RoleGet", "keeper", get("keeper")),
@@ -422,16 +441,16 @@ fn roles() -> Vec<Row> {
         row("Auth/RoleGet", "unknown", get("none")),
         row("Auth/RoleList", "", pb::AuthRoleListRequest {}),
         row("Auth/RoleDelete", "guild", delete("guild"))
-            .before(guild())
-            .after(no_guild()),
+            .before(add_guild())
+            .after(delete_guild()),
         row("Auth/RoleDelete", "unknown", delete("none")),
         row(
             "Auth/RoleGrantPermission",
             "guild",
             role_grant("guild", Type::Write),
         )
-        .before(guild())
-        .after(no_guild()),
+        .before(add_guild())
+        .after(delete_guild()),
         row(
             "Auth/RoleGrantPermission",
             "unknown role",
@@ -446,9 +465,9 @@ fn roles() -> Vec<Row> {
             },
         ),
         row("Auth/RoleRevokePermission", "guild", revoke("guild", "k/"))
-            .before(guild())
+            .before(add_guild())
             .before(granted())
-            .after(no_guild()),
+            .after(delete_guild()),
         row(
             "Auth/RoleRevokePermission",
             "not granted",
@@ -463,7 +482,7 @@ fn roles() -> Vec<Row> {
 }
 
 fn concurrency() -> Vec<Row> {
-    let take = |name: &str, lease| lock::LockRequest {
+    let acquire = |name: &str, lease| lock::LockRequest {
         name: name.to_owned().into(),
         lease,
     };
@@ -501,16 +520,20 @@ fn concurrency() -> Vec<Row> {
             },
         )
     };
-    let led = |row: Row, name: &str| {
+    let with_leader = |row: Row, name: &str| {
         row.before(call("KV/Put", put_request(&format!("{name}/1"))))
             .after(clear(name))
     };
     let (lock_lock, lock_unlock) = ("v3lockpb.Lock/Lock", "v3lockpb.Lock/Unlock");
     vec![
-        row(lock_lock, "k/", take("k/lock", LEASE)).with_lease(""),
-        row(lock_lock, "x/", take("x/lock", LEASE)).with_lease(""),
-        row(lock_lock, "k/, no lease", take("k/lock", 0)).after(clear("k/lock")),
-        row(lock_lock, "k/, unknown lease", take("k/lock", UNKNOWN)),
+        row(lock_lock, "k/", acquire("k/lock", LEASE)).with_lease(""),
+        row(lock_lock, "x/", acquire("x/lock", LEASE)).with_lease(""),
+        row(lock_lock, "k/, no lease", acquire("k/lock", 0)).after(clear("k/lock")),
+        row(
+            lock_lock,
+            "k/, unknown lease",
+            acquire("k/lock", UNKNOWN_ID),
+        ),
         row(lock_unlock, "k/", release("k/lock/1")),
         row(lock_unlock, "x/", release("x/lock/1")),
         row(
@@ -534,19 +557,19 @@ fn concurrency() -> Vec<Row> {
         row("v3electionpb.Election/Proclaim", "k/", proclaim("k/race")),
         row("v3electionpb.Election/Proclaim", "x/", proclaim("x/race")),
         row("v3electionpb.Election/Leader", "k/, none", leader("k/race")),
-        led(
+        with_leader(
             row("v3electionpb.Election/Leader", "k/", leader("k/race")),
             "k/race",
         ),
-        led(
+        with_leader(
             row("v3electionpb.Election/Leader", "x/", leader("x/race")),
             "x/race",
         ),
-        led(
+        with_leader(
             row("v3electionpb.Election/Observe", "k/", leader("k/race")),
             "k/race",
         ),
-        led(
+        with_leader(
             row("v3electionpb.Election/Observe", "x/", leader("x/race")),
             "x/race",
         ),

@@ -31,7 +31,7 @@ use tonic::{Request, Status};
 use self::calls::{Call, Row};
 
 /// How long a stream may keep silent.
-const PATIENCE: Duration = Duration::from_secs(10);
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The users that come by certificate; the last one is not there.
 pub(crate) const CERTIFICATES: [&str; 3] = ["alice", "root", "unknown"];
@@ -47,9 +47,9 @@ pub(crate) struct Doors {
 
 /// Who comes.
 #[derive(Clone, Copy, Debug)]
-enum Visitor {
+enum Caller {
     /// While auth is off.
-    Anybody,
+    AuthDisabled,
     NoToken,
     WrongToken,
     User(&'static str),
@@ -57,47 +57,48 @@ enum Visitor {
     Certificate(usize),
 }
 
-const COLUMNS: [(&str, Visitor); 10] = [
-    ("auth off", Visitor::Anybody),
-    ("no token", Visitor::NoToken),
-    ("wrong token", Visitor::WrongToken),
-    ("stranger", Visitor::User("stranger")),
-    ("reader", Visitor::User("reader")),
-    ("alice", Visitor::User("alice")),
-    ("root", Visitor::User("root")),
-    ("CN alice", Visitor::Certificate(0)),
-    ("CN root", Visitor::Certificate(1)),
-    ("CN unknown", Visitor::Certificate(2)),
+const COLUMNS: [(&str, Caller); 10] = [
+    ("auth off", Caller::AuthDisabled),
+    ("no token", Caller::NoToken),
+    ("wrong token", Caller::WrongToken),
+    ("stranger", Caller::User("stranger")),
+    ("reader", Caller::User("reader")),
+    ("alice", Caller::User("alice")),
+    ("root", Caller::User("root")),
+    ("CN alice", Caller::Certificate(0)),
+    ("CN root", Caller::Certificate(1)),
+    ("CN unknown", Caller::Certificate(2)),
 ];
 
 /// What was answered to whom: rows with a text for each column.
 pub(crate) type Table = Vec<(String, Vec<(&'static str, String)>)>;
 
 /// A member on which the matrix runs.
-struct Subject {
-    doors: Doors,
+struct Runner {
+    connections: Doors,
     /// Of users who have logged in.
     tokens: BTreeMap<&'static str, String>,
-    is_enabled: bool,
+    auth_enabled: bool,
 }
 
 /// Runs all of the matrix on an empty member.
-pub(crate) async fn run(doors: Doors) -> Result<Table, String> {
-    let mut subject = Subject {
-        doors,
+pub(crate) async fn run(connections: Doors) -> Result<Table, String> {
+    let mut runner = Runner {
+        connections,
         tokens: BTreeMap::new(),
-        is_enabled: false,
+        auth_enabled: false,
     };
     for call in calls::furniture() {
-        subject.operate(&call).await?;
+        runner.call_as_root(&call).await?;
     }
     let rows = calls::rows();
-    let mut table: Table = rows.iter().map(|row| (name(row), Vec::new())).collect();
-    for (column, visitor) in COLUMNS {
-        for (row, (_, answers)) in rows.iter().zip(&mut table) {
-            let answer = subject.cell(row, visitor).await;
-            let answer = answer.map_err(|error| format!("{}, {column}: {error}", name(row)))?;
-            answers.push((column, answer));
+    let mut table: Table = rows.iter().map(|row| (row_name(row), Vec::new())).collect();
+    for (column, caller) in COLUMNS {
+        for (row, (_, responses)) in rows.iter().zip(&mut table) {
+            let describe_response = runner.run_cell(row, caller).await;
+            let describe_response = describe_response
+                .map_err(|error| format!("{}, {column}: {error}", row_name(row)))?;
+            responses.push((column, describe_response));
         }
     }
     Ok(table)
@@ -106,17 +107,21 @@ pub(crate) async fn run(doors: Doors) -> Result<Table, String> {
 /// The table as text: for each call the answers, and to whom each is given.
 pub(crate) fn render(table: &Table) -> String {
     let mut text = String::new();
-    for (name, answers) in table {
+    for (row_name, responses) in table {
         let mut columns: Vec<(&str, Vec<&str>)> = Vec::new();
-        for (column, answer) in answers {
-            match columns.iter_mut().find(|(known, _)| known == answer) {
+        for (column, describe_response) in responses {
+            match columns
+                .iter_mut()
+                .find(|(known, _)| known == describe_response)
+            {
                 Some((_, columns)) => columns.push(column),
-                None => columns.push((answer, vec![column])),
+                None => columns.push((describe_response, vec![column])),
             }
         }
-        writeln!(text, "{name}").expect("a string takes anything");
-        for (answer, columns) in columns {
-            writeln!(text, "    {answer}  <- {}", columns.join(", ")).expect("as before");
+        writeln!(text, "{row_name}").expect("a string takes anything");
+        for (describe_response, columns) in columns {
+            writeln!(text, "    {describe_response}  <- {}", columns.join(", "))
+                .expect("as before");
         }
     }
     text
@@ -125,7 +130,7 @@ pub(crate) fn render(table: &Table) -> String {
 /// A connection on which a certificate is shown.
 pub(crate) async fn connect_as(address: String, info: &TlsInfo) -> Result<Channel, String> {
     let tls = ClientTls::new(info).map_err(|error| error.to_string())?;
-    let tls = tls.offering(&["h2"]);
+    let tls = tls.with_alpn_protocols(&["h2"]);
     let connector = tower::service_fn(move |_| {
         let (tls, address) = (tls.clone(), address.clone());
         async move {
@@ -138,79 +143,80 @@ pub(crate) async fn connect_as(address: String, info: &TlsInfo) -> Result<Channe
     connected.map_err(|error| format!("{error:?}"))
 }
 
-fn name(row: &Row) -> String {
+fn row_name(row: &Row) -> String {
     match row.case {
         "" => row.call.method.to_owned(),
         case => format!("{}: {case}", row.call.method),
     }
 }
 
-impl Subject {
-    async fn cell(&mut self, row: &Row, visitor: Visitor) -> Result<String, String> {
-        self.enable(!matches!(visitor, Visitor::Anybody)).await?;
+impl Runner {
+    async fn run_cell(&mut self, row: &Row, caller: Caller) -> Result<String, String> {
+        self.set_auth_enabled(!matches!(caller, Caller::AuthDisabled))
+            .await?;
         for call in &row.before {
-            self.operate(call).await?;
+            self.call_as_root(call).await?;
         }
-        let token = match visitor {
-            Visitor::Anybody | Visitor::NoToken | Visitor::Certificate(_) => None,
-            Visitor::WrongToken => Some("invented.1".to_owned()),
-            Visitor::User(user) => Some(self.token(user).await?),
+        let token = match caller {
+            Caller::AuthDisabled | Caller::NoToken | Caller::Certificate(_) => None,
+            Caller::WrongToken => Some("invented.1".to_owned()),
+            Caller::User(user) => Some(self.token(user).await?),
         };
-        let channel = match visitor {
-            Visitor::Certificate(number) => self.doors.by_certificate[number].clone(),
-            _ => self.doors.plain.clone(),
+        let channel = match caller {
+            Caller::Certificate(number) => self.connections.by_certificate[number].clone(),
+            _ => self.connections.plain.clone(),
         };
-        let answer = answer(channel, &row.call, token).await;
+        let describe_response = describe_response(channel, &row.call, token).await;
         if matches!(
             row.call.method,
             "Auth/AuthEnable" | "Auth/AuthDisable" | "Auth/UserChangePassword"
         ) {
             self.tokens.clear();
-            self.is_enabled = self.status().await?;
+            self.auth_enabled = self.fetch_auth_enabled().await?;
         }
         for call in &row.after {
             // What the call has not done cannot be undone.
-            let _ = self.operate(call).await;
+            let _ = self.call_as_root(call).await;
         }
-        Ok(match answer {
-            Ok(answer) => answer,
+        Ok(match describe_response {
+            Ok(describe_response) => describe_response,
             Err(status) => format!("{:?}: {}", status.code(), status.message()),
         })
     }
 
     /// Auth is on afterwards, or it is off.
-    async fn enable(&mut self, wanted: bool) -> Result<(), String> {
-        if self.is_enabled == wanted {
+    async fn set_auth_enabled(&mut self, enabled: bool) -> Result<(), String> {
+        if self.auth_enabled == enabled {
             return Ok(());
         }
-        let call = if wanted {
+        let call = if enabled {
             calls::call("Auth/AuthEnable", pb::AuthEnableRequest {})
         } else {
             calls::call("Auth/AuthDisable", pb::AuthDisableRequest {})
         };
-        self.operate(&call).await?;
+        self.call_as_root(&call).await?;
         self.tokens.clear();
-        self.is_enabled = wanted;
+        self.auth_enabled = enabled;
         Ok(())
     }
 
-    async fn status(&self) -> Result<bool, String> {
+    async fn fetch_auth_enabled(&self) -> Result<bool, String> {
         let call = calls::call("Auth/AuthStatus", pb::AuthStatusRequest {});
-        let answered = first(self.doors.plain.clone(), &call, None).await;
-        let message = answered.map_err(|status| status.to_string())?;
+        let result = first_message(self.connections.plain.clone(), &call, None).await;
+        let message = result.map_err(|status| status.to_string())?;
         let status = pb::AuthStatusResponse::decode(message.unwrap_or_default());
         Ok(status.map_err(|error| error.to_string())?.enabled)
     }
 
     /// Makes a call as root, which must succeed.
-    async fn operate(&mut self, call: &Call) -> Result<(), String> {
-        let token = if self.is_enabled {
+    async fn call_as_root(&mut self, call: &Call) -> Result<(), String> {
+        let token = if self.auth_enabled {
             Some(self.token("root").await?)
         } else {
             None
         };
-        let answered = first(self.doors.plain.clone(), call, token).await;
-        answered
+        let result = first_message(self.connections.plain.clone(), call, token).await;
+        result
             .map(drop)
             .map_err(|status| format!("root cannot {}: {status}", call.method))
     }
@@ -224,8 +230,8 @@ impl Subject {
             password: requests::password(user),
         };
         let call = calls::call("Auth/Authenticate", request);
-        let answered = first(self.doors.plain.clone(), &call, None).await;
-        let message = answered.map_err(|status| format!("{user} cannot log in: {status}"))?;
+        let result = first_message(self.connections.plain.clone(), &call, None).await;
+        let message = result.map_err(|status| format!("{user} cannot log in: {status}"))?;
         let response = pb::AuthenticateResponse::decode(message.unwrap_or_default());
         let token = response.map_err(|error| error.to_string())?.token;
         self.tokens.insert(user, token.clone());
@@ -234,8 +240,12 @@ impl Subject {
 }
 
 /// What a visitor is told, in words.
-async fn answer(channel: Channel, call: &Call, token: Option<String>) -> Result<String, Status> {
-    let Some(message) = first(channel, call, token).await? else {
+async fn describe_response(
+    channel: Channel,
+    call: &Call,
+    token: Option<String>,
+) -> Result<String, Status> {
+    let Some(message) = first_message(channel, call, token).await? else {
         return Ok("an end without an answer".to_owned());
     };
     if call.method != "Watch/Watch" {
@@ -254,48 +264,48 @@ async fn answer(channel: Channel, call: &Call, token: Option<String>) -> Result<
 }
 
 /// The first message of the answer; of calls that do not go on for ever only once they have ended well.
-async fn first(
+async fn first_message(
     channel: Channel,
     call: &Call,
     token: Option<String>,
 ) -> Result<Option<Bytes>, Status> {
     let stays_open = matches!(call.method, "Watch/Watch" | "Lease/LeaseKeepAlive");
-    let goes_on = stays_open || call.method == "v3electionpb.Election/Observe";
-    let talk = async {
+    let is_endless = stays_open || call.method == "v3electionpb.Election/Observe";
+    let exchange = async {
         let mut grpc = Grpc::new(channel);
         let ready = grpc.ready().await;
         ready.map_err(|error| Status::unavailable(error.to_string()))?;
-        let only = tokio_stream::once(Bytes::from(call.message.clone()));
+        let outgoing = tokio_stream::once(Bytes::from(call.message.clone()));
         let method = match call.method.split_once('/') {
             Some((service, _)) if service.contains('.') => format!("/{}", call.method),
             _ => format!("/etcdserverpb.{}", call.method),
         };
         let path = method.parse().expect("the methods are paths");
-        let mut request = Request::new(only);
+        let mut request = Request::new(outgoing);
         if let Some(token) = &token {
             let token = token.parse().expect("tokens are ASCII");
             request.metadata_mut().insert("token", token);
         }
         // Who asks once must say that this was all.
-        let mut answers = if stays_open {
-            let request = request.map(|only| only.chain(tokio_stream::pending()));
-            grpc.streaming(request, path, Plain).await?.into_inner()
+        let mut responses = if stays_open {
+            let request = request.map(|outgoing| outgoing.chain(tokio_stream::pending()));
+            grpc.streaming(request, path, RawCodec).await?.into_inner()
         } else {
-            grpc.streaming(request, path, Plain).await?.into_inner()
+            grpc.streaming(request, path, RawCodec).await?.into_inner()
         };
-        let message = answers.message().await?;
-        while !goes_on && answers.message().await?.is_some() {}
+        let message = responses.message().await?;
+        while !is_endless && responses.message().await?.is_some() {}
         Ok(message)
     };
-    let answered = tokio::time::timeout(PATIENCE, talk).await;
-    answered.unwrap_or_else(|_| Err(Status::deadline_exceeded("nobody answers")))
+    let result = tokio::time::timeout(CALL_TIMEOUT, exchange).await;
+    result.unwrap_or_else(|_| Err(Status::deadline_exceeded("nobody answers")))
 }
 
 /// Messages as they are.
 #[derive(Clone, Copy, Debug, Default)]
-struct Plain;
+struct RawCodec;
 
-impl Codec for Plain {
+impl Codec for RawCodec {
     type Encode = Bytes;
     type Decode = Bytes;
     type Encoder = Self;
@@ -310,7 +320,7 @@ impl Codec for Plain {
     }
 }
 
-impl Encoder for Plain {
+impl Encoder for RawCodec {
     type Item = Bytes;
     type Error = Status;
 
@@ -320,7 +330,7 @@ impl Encoder for Plain {
     }
 }
 
-impl Decoder for Plain {
+impl Decoder for RawCodec {
     type Item = Bytes;
     type Error = Status;
 

@@ -18,20 +18,21 @@ use std::sync::Arc;
 use tokio::runtime::Runtime;
 use tokio_tun::{Tun, TunBuilder};
 
-pub use switch::Quality;
+pub use crate::compat::network::*;
+pub use switch::LinkQuality;
 use switch::Switch;
 
 /// Set for the process that is in namespaces of its own.
-const INSIDE: &str = "IN_OWN_NAMESPACES";
+const IN_NAMESPACES_VAR: &str = "IN_OWN_NAMESPACES";
 /// This process's own number among the hosts.
-const OWN: u8 = 254;
+const CLIENT_HOST: u8 = 254;
 /// What must be permitted: everything that is done later.
-const PROBE: &str = "mount -t tmpfs tmpfs /run && ip link set lo up && ip tuntap add mode tap name probe && ip netns add inner \
+const CAPABILITY_PROBE: &str = "mount -t tmpfs tmpfs /run && ip link set lo up && ip tuntap add mode tap name probe && ip netns add inner \
                      && ip link set probe netns inner && ip netns exec inner true";
 
 /// The switch, and the addresses that have been given.
 pub struct Network {
-    hosts: Cell<u8>,
+    host_count: Cell<u8>,
     /// Where the switch works, beside whatever this process does. There until the end.
     runtime: Option<Runtime>,
     switch: Arc<Switch>,
@@ -49,52 +50,52 @@ pub struct Host {
 
 /// Lets this process begin again where it may make networks. Returns if it is there already, or why it cannot be.
 pub fn enter() -> Result<(), String> {
-    enter_if(PROBE)
+    reexec_in_namespaces(CAPABILITY_PROBE)
 }
 
 /// The same without any way out, nor in: there is nothing but 127.0.0.1.
-pub fn enter_closed() -> Result<(), String> {
-    enter_if("ip link set lo up")?;
+pub fn enter_loopback_only() -> Result<(), String> {
+    reexec_in_namespaces("ip link set lo up")?;
     run("ip link set lo up")
 }
 
 /// Whether [`enter`] would succeed, or why not.
 pub fn check() -> Result<(), String> {
-    flags(PROBE).map(|_| ())
+    unshare_flags(CAPABILITY_PROBE).map(|_| ())
 }
 
-fn enter_if(probe: &str) -> Result<(), String> {
-    if std::env::var_os(INSIDE).is_some() {
+fn reexec_in_namespaces(probe: &str) -> Result<(), String> {
+    if std::env::var_os(IN_NAMESPACES_VAR).is_some() {
         return Ok(());
     }
-    let own = std::env::current_exe().map_err(|error| error.to_string())?;
+    let executable = std::env::current_exe().map_err(|error| error.to_string())?;
     let error = Command::new("unshare")
-        .args(flags(probe)?)
+        .args(unshare_flags(probe)?)
         .arg("--")
-        .arg(own)
+        .arg(executable)
         .args(std::env::args_os().skip(1))
-        .env(INSIDE, "1")
+        .env(IN_NAMESPACES_VAR, "1")
         .exec();
     Err(format!("unshare: {error}"))
 }
 
 /// The flags with which `unshare` makes namespaces in which something can be done.
-fn flags(probe: &str) -> Result<&'static [&'static str], String> {
-    let plain: &[_] = &["--net", "--mount"];
+fn unshare_flags(probe: &str) -> Result<&'static [&'static str], String> {
+    let as_root: &[_] = &["--net", "--mount"];
     let as_user: &[_] = &["--map-root-user", "--net", "--mount"];
-    let mut refusal = String::new();
-    for flags in [plain, as_user] {
+    let mut last_error = String::new();
+    for candidate in [as_root, as_user] {
         let probe = Command::new("unshare")
-            .args(flags)
+            .args(candidate)
             .args(["sh", "-c", probe])
             .output()
             .map_err(|error| format!("unshare: {error}"))?;
         if probe.status.success() {
-            return Ok(flags);
+            return Ok(candidate);
         }
-        refusal = String::from_utf8_lossy(&probe.stderr).trim().to_string();
+        last_error = String::from_utf8_lossy(&probe.stderr).trim().to_string();
     }
-    Err(refusal.replace('\n', "; "))
+    Err(last_error.replace('\n', "; "))
 }
 
 impl Network {
@@ -109,15 +110,20 @@ impl Network {
             .map_err(|error| error.to_string())?;
         let switch = Switch::start(runtime.handle());
         let network = Self {
-            hosts: Cell::new(0),
+            host_count: Cell::new(0),
             runtime: Some(runtime),
             switch,
         };
-        let card = network.card("clients")?;
-        run(&format!("ip link set clients address {}", text(OWN)))?;
-        run(&format!("ip address add 10.77.0.{OWN}/24 dev clients"))?;
+        let tap = network.create_tap("clients")?;
+        run(&format!(
+            "ip link set clients address {}",
+            format_mac(CLIENT_HOST)
+        ))?;
+        run(&format!(
+            "ip address add 10.77.0.{CLIENT_HOST}/24 dev clients"
+        ))?;
         run("ip link set clients up")?;
-        network.plug(OWN, card);
+        network.attach(CLIENT_HOST, tap);
         Ok(network)
     }
 
@@ -125,17 +131,18 @@ impl Network {
         self.runtime.as_ref().expect("it is there until the end")
     }
 
-    fn card(&self, name: &str) -> Result<Tun, String> {
+    fn create_tap(&self, name: &str) -> Result<Tun, String> {
         let _context = self.runtime().enter();
-        let made = TunBuilder::new().name(name).tap().build();
-        let mut made =
-            made.map_err(|error| format!("cannot create the TAP device {name}: {error}"))?;
-        made.pop()
+        let devices = TunBuilder::new().name(name).tap().build();
+        let mut devices =
+            devices.map_err(|error| format!("cannot create the TAP device {name}: {error}"))?;
+        devices
+            .pop()
             .ok_or_else(|| format!("the TAP device {name} was not created"))
     }
 
-    fn plug(&self, host: u8, card: Tun) {
-        self.switch.add(self.runtime().handle(), host, card);
+    fn attach(&self, host: u8, tap: Tun) {
+        self.switch.add(self.runtime().handle(), host, tap);
     }
 
     /// What ways lose and delay follows from this seed from now on.
@@ -145,21 +152,24 @@ impl Network {
 
     /// A new host that reaches all others.
     pub fn add_host(&self) -> Result<Host, String> {
-        let number = self.hosts.get() + 1;
-        assert!(number < OWN, "too many members for one test network");
-        self.hosts.set(number);
+        let number = self.host_count.get() + 1;
+        assert!(
+            number < CLIENT_HOST,
+            "too many members for one test network"
+        );
+        self.host_count.set(number);
         let (name, address) = (format!("host{number}"), format!("10.77.0.{number}"));
-        let card = self.card(&format!("port{number}"))?;
+        let tap = self.create_tap(&format!("port{number}"))?;
         run(&format!("ip netns add {name}"))?;
         run(&format!(
             "ip link set port{number} address {}",
-            text(number)
+            format_mac(number)
         ))?;
         run(&format!("ip link set port{number} netns {name} name eth0"))?;
         run(&format!("ip -n {name} address add {address}/24 dev eth0"))?;
         run(&format!("ip -n {name} link set eth0 up"))?;
         run(&format!("ip -n {name} link set lo up"))?;
-        self.plug(number, card);
+        self.attach(number, tap);
         Ok(Host {
             number,
             name,
@@ -187,23 +197,25 @@ impl Host {
     }
 
     /// Nothing that this host sends reaches the other one any more.
-    pub fn cut_way_to(&self, other: &Self) {
-        self.switch.set_cut(self.number, other.number, true);
+    pub fn block_link_to(&self, other: &Self) {
+        self.switch.set_blocked(self.number, other.number, true);
     }
 
     /// The way is there again.
-    pub fn mend_way_to(&self, other: &Self) {
-        self.switch.set_cut(self.number, other.number, false);
+    pub fn unblock_link_to(&self, other: &Self) {
+        self.switch.set_blocked(self.number, other.number, false);
     }
 
     /// Nothing that this process sends reaches the host any more, nor the other way round; or it does again.
-    pub fn hide(&self, is_hidden: bool) {
-        self.switch.set_cut(OWN, self.number, is_hidden);
-        self.switch.set_cut(self.number, OWN, is_hidden);
+    pub fn block_clients(&self, is_blocked: bool) {
+        self.switch
+            .set_blocked(CLIENT_HOST, self.number, is_blocked);
+        self.switch
+            .set_blocked(self.number, CLIENT_HOST, is_blocked);
     }
 
     /// How the way to another host carries frames from now on.
-    pub fn shape_way_to(&self, other: &Self, quality: Quality) {
+    pub fn set_link_quality_to(&self, other: &Self, quality: LinkQuality) {
         self.switch.set_quality(self.number, other.number, quality);
     }
 
@@ -215,12 +227,12 @@ impl Host {
 }
 
 /// The hardware address of a host's card.
-fn hardware(host: u8) -> [u8; 6] {
+fn mac_address(host: u8) -> [u8; 6] {
     [2, 0, 0, 0, 0, host]
 }
 
-fn text(host: u8) -> String {
-    let bytes = hardware(host).map(|byte| format!("{byte:02x}"));
+fn format_mac(host: u8) -> String {
+    let bytes = mac_address(host).map(|byte| format!("{byte:02x}"));
     bytes.join(":")
 }
 

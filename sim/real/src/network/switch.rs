@@ -30,7 +30,7 @@ const IPV4: [u8; 2] = [0x08, 0x00];
 
 /// How a way carries frames.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Quality {
+pub struct LinkQuality {
     /// How long a frame takes, about; some take up to 16 times as long.
     pub delay: Duration,
     /// Frames that are lost, in a million.
@@ -47,38 +47,38 @@ pub struct Quality {
 
 /// The ways between hosts, by their numbers.
 pub(super) struct Switch {
-    ways: Mutex<Ways>,
+    links: Mutex<Links>,
     /// Something is to be delivered earlier than was known.
-    hurry: Notify,
+    wake: Notify,
 }
 
-struct Ways {
-    cards: BTreeMap<u8, Arc<Tun>>,
-    cut: BTreeSet<(u8, u8)>,
+struct Links {
+    taps: BTreeMap<u8, Arc<Tun>>,
+    blocked: BTreeSet<(u8, u8)>,
     /// Of ways that are better or worse than perfect.
-    qualities: BTreeMap<(u8, u8), Quality>,
-    busy: BTreeMap<(u8, u8), Busy>,
-    waiting: BinaryHeap<Reverse<Waiting>>,
+    qualities: BTreeMap<(u8, u8), LinkQuality>,
+    queues: BTreeMap<(u8, u8), LinkQueue>,
+    delayed: BinaryHeap<Reverse<DelayedFrame>>,
     /// Frames so far that had to wait: they are delivered in this order if their times are equal.
-    count: u64,
-    draw: Stream,
+    sequence: u64,
+    rng: Stream,
 }
 
 /// What is on a way.
 #[derive(Clone, Copy, Debug)]
-struct Busy {
+struct LinkQueue {
     /// When it has carried everything so far.
-    carried: Instant,
+    transmitted_at: Instant,
     /// When the last frame arrives.
-    last: Instant,
-    under_way: u32,
+    last_arrival: Instant,
+    in_flight: u32,
 }
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Waiting {
+struct DelayedFrame {
     at: Instant,
-    count: u64,
-    way: (u8, u8),
+    sequence: u64,
+    link: (u8, u8),
     frame: Vec<u8>,
 }
 
@@ -86,191 +86,196 @@ impl Switch {
     /// A switch without hosts, which works on this runtime.
     pub(super) fn start(runtime: &Handle) -> Arc<Self> {
         let switch = Arc::new(Self {
-            ways: Mutex::new(Ways {
-                cards: BTreeMap::new(),
-                cut: BTreeSet::new(),
+            links: Mutex::new(Links {
+                taps: BTreeMap::new(),
+                blocked: BTreeSet::new(),
                 qualities: BTreeMap::new(),
-                busy: BTreeMap::new(),
-                waiting: BinaryHeap::new(),
-                count: 0,
-                draw: Stream::new(0, Purpose::Network, 0),
+                queues: BTreeMap::new(),
+                delayed: BinaryHeap::new(),
+                sequence: 0,
+                rng: Stream::new(0, Purpose::Network, 0),
             }),
-            hurry: Notify::new(),
+            wake: Notify::new(),
         });
-        runtime.spawn(deliver(Arc::clone(&switch)));
+        runtime.spawn(deliver_delayed_frames(Arc::clone(&switch)));
         switch
     }
 
-    fn ways(&self) -> MutexGuard<'_, Ways> {
-        self.ways.lock().expect("no panic")
+    fn links(&self) -> MutexGuard<'_, Links> {
+        self.links.lock().expect("no panic")
     }
 
     /// Takes what a host sends from now on.
-    pub(super) fn add(self: &Arc<Self>, runtime: &Handle, host: u8, card: Tun) {
-        let card = Arc::new(card);
-        self.ways().cards.insert(host, Arc::clone(&card));
-        runtime.spawn(listen(Arc::clone(self), host, card));
+    pub(super) fn add(self: &Arc<Self>, runtime: &Handle, host: u8, tap: Tun) {
+        let tap = Arc::new(tap);
+        self.links().taps.insert(host, Arc::clone(&tap));
+        runtime.spawn(forward_frames(Arc::clone(self), host, tap));
     }
 
     /// What is lost and late follows from this seed from now on.
     pub(super) fn set_seed(&self, seed: u64) {
-        self.ways().draw = Stream::new(seed, Purpose::Network, 0);
+        self.links().rng = Stream::new(seed, Purpose::Network, 0);
     }
 
-    pub(super) fn set_cut(&self, from: u8, to: u8, is_cut: bool) {
-        let cut = &mut self.ways().cut;
-        match is_cut {
-            true => cut.insert((from, to)),
-            false => cut.remove(&(from, to)),
+    pub(super) fn set_blocked(&self, from: u8, to: u8, is_blocked: bool) {
+        let blocked = &mut self.links().blocked;
+        match is_blocked {
+            true => blocked.insert((from, to)),
+            false => blocked.remove(&(from, to)),
         };
     }
 
-    pub(super) fn set_quality(&self, from: u8, to: u8, quality: Quality) {
-        self.ways().qualities.insert((from, to), quality);
+    pub(super) fn set_quality(&self, from: u8, to: u8, quality: LinkQuality) {
+        self.links().qualities.insert((from, to), quality);
     }
 }
 
 /// Reads a card until it is gone.
-async fn listen(switch: Arc<Switch>, host: u8, card: Arc<Tun>) {
+async fn forward_frames(switch: Arc<Switch>, host: u8, tap: Arc<Tun>) {
     let mut buffer = vec![0; FRAME_BYTES_MAX];
-    while let Ok(length) = card.recv(&mut buffer).await {
+    while let Ok(length) = tap.recv(&mut buffer).await {
         let frame = &buffer[..length];
         // Cards that are free at once, outside of the lock.
-        let ready = switch.ways().on_frame(host, frame, Instant::now());
-        for card in ready.cards {
-            let _ = card.send(frame).await;
+        let forwarding = switch.links().on_frame(host, frame, Instant::now());
+        for tap in forwarding.taps {
+            let _ = tap.send(frame).await;
         }
-        if ready.is_next {
-            switch.hurry.notify_one();
+        if forwarding.is_earliest {
+            switch.wake.notify_one();
         }
     }
 }
 
 /// Delivers what had to wait.
-async fn deliver(switch: Arc<Switch>) {
+async fn deliver_delayed_frames(switch: Arc<Switch>) {
     loop {
-        let due = switch.ways().take_due(Instant::now());
-        for (card, frame) in due.frames {
-            let _ = card.send(&frame).await;
+        let due = switch.links().take_due(Instant::now());
+        for (tap, frame) in due.frames {
+            let _ = tap.send(&frame).await;
         }
         match due.next {
             Some(at) => {
-                let _ = tokio::time::timeout_at(at, switch.hurry.notified()).await;
+                let _ = tokio::time::timeout_at(at, switch.wake.notified()).await;
             }
-            None => switch.hurry.notified().await,
+            None => switch.wake.notified().await,
         }
     }
 }
 
 /// What becomes of a frame.
 #[derive(Default)]
-struct Ready {
+struct Forwarding {
     /// Machines that get it at once.
-    cards: Vec<Arc<Tun>>,
+    taps: Vec<Arc<Tun>>,
     /// Whether it is now the first of those that wait.
-    is_next: bool,
+    is_earliest: bool,
 }
 
 /// What is due.
 #[derive(Default)]
-struct Due {
+struct DueFrames {
     frames: Vec<(Arc<Tun>, Vec<u8>)>,
     /// When something else will be.
     next: Option<Instant>,
 }
 
-impl Ways {
-    fn on_frame(&mut self, from: u8, frame: &[u8], now: Instant) -> Ready {
-        let mut ready = Ready::default();
-        let (Some(to), Some(kind)) = (frame.get(..6), frame.get(12..14)) else {
-            return ready;
+impl Links {
+    fn on_frame(&mut self, from: u8, frame: &[u8], now: Instant) -> Forwarding {
+        let mut forwarding = Forwarding::default();
+        let (Some(to), Some(ether_type)) = (frame.get(..6), frame.get(12..14)) else {
+            return forwarding;
         };
-        if kind != ARP && kind != IPV4 {
-            return ready;
+        if ether_type != ARP && ether_type != IPV4 {
+            return forwarding;
         }
         let to = to.to_vec();
-        let is_for = |host: &u8| *host != from && (to == super::hardware(*host) || to[0] & 1 == 1);
-        let hosts: Vec<u8> = self.cards.keys().copied().filter(is_for).collect();
+        let is_recipient =
+            |host: &u8| *host != from && (to == super::mac_address(*host) || to[0] & 1 == 1);
+        let hosts: Vec<u8> = self.taps.keys().copied().filter(is_recipient).collect();
         for host in hosts {
-            let way = (from, host);
-            let is_question = kind == ARP;
-            if !is_question && self.cut.contains(&way) {
+            let link = (from, host);
+            let is_arp = ether_type == ARP;
+            if !is_arp && self.blocked.contains(&link) {
                 continue;
             }
-            let quality = self.qualities.get(&way).filter(|_| !is_question);
+            let quality = self.qualities.get(&link).filter(|_| !is_arp);
             let Some(quality) = quality.copied() else {
-                ready.cards.extend(self.cards.get(&host).cloned());
+                forwarding.taps.extend(self.taps.get(&host).cloned());
                 continue;
             };
-            for at in self.arrivals(way, quality, frame.len(), now) {
-                let is_next = self.waiting.peek().is_none_or(|Reverse(next)| at < next.at);
-                ready.is_next |= is_next;
-                self.count += 1;
-                self.waiting.push(Reverse(Waiting {
+            for at in self.arrivals(link, quality, frame.len(), now) {
+                let is_earliest = self.delayed.peek().is_none_or(|Reverse(next)| at < next.at);
+                forwarding.is_earliest |= is_earliest;
+                self.sequence += 1;
+                self.delayed.push(Reverse(DelayedFrame {
                     at,
-                    count: self.count,
-                    way,
+                    sequence: self.sequence,
+                    link,
                     frame: frame.to_vec(),
                 }));
             }
         }
-        ready
+        forwarding
     }
 
     /// When a frame arrives: not at all, once, or twice.
     fn arrivals(
         &mut self,
-        way: (u8, u8),
-        quality: Quality,
+        link: (u8, u8),
+        quality: LinkQuality,
         bytes: usize,
         now: Instant,
     ) -> Vec<Instant> {
-        let busy = self.busy.entry(way).or_insert(Busy {
-            carried: now,
-            last: now,
-            under_way: 0,
+        let queue = self.queues.entry(link).or_insert(LinkQueue {
+            transmitted_at: now,
+            last_arrival: now,
+            in_flight: 0,
         });
-        let is_full = quality.queue_max > 0 && busy.under_way >= quality.queue_max;
-        if is_full || self.draw.chance(quality.loss_ppm) {
+        let is_full = quality.queue_max > 0 && queue.in_flight >= quality.queue_max;
+        if is_full || self.rng.chance(quality.loss_ppm) {
             return Vec::new();
         }
-        busy.carried = busy.carried.max(now);
+        queue.transmitted_at = queue.transmitted_at.max(now);
         if let Some(ns) = (bytes as u64 * 1_000_000_000).checked_div(quality.bytes_per_second) {
-            busy.carried += Duration::from_nanos(ns);
+            queue.transmitted_at += Duration::from_nanos(ns);
         }
         let mut arrivals = Vec::new();
-        for _ in 0..1 + u32::from(self.draw.chance(quality.repeat_ppm)) {
+        for _ in 0..1 + u32::from(self.rng.chance(quality.repeat_ppm)) {
             let delay = match quality.delay.as_nanos() as u64 {
                 0 => 0,
-                mean => self.draw.with_tail(mean),
+                mean => self.rng.with_tail(mean),
             };
-            let mut at = busy.carried + Duration::from_nanos(delay);
-            if !self.draw.chance(quality.overtake_ppm) {
-                at = at.max(busy.last);
-                busy.last = at;
+            let mut at = queue.transmitted_at + Duration::from_nanos(delay);
+            if !self.rng.chance(quality.overtake_ppm) {
+                at = at.max(queue.last_arrival);
+                queue.last_arrival = at;
             }
-            busy.under_way += 1;
+            queue.in_flight += 1;
             arrivals.push(at);
         }
         arrivals
     }
 
-    fn take_due(&mut self, now: Instant) -> Due {
-        let mut due = Due::default();
-        while let Some(Reverse(next)) = self.waiting.peek() {
+    fn take_due(&mut self, now: Instant) -> DueFrames {
+        let mut due = DueFrames::default();
+        while let Some(Reverse(next)) = self.delayed.peek() {
             if next.at > now {
                 due.next = Some(next.at);
                 break;
             }
-            let Some(Reverse(Waiting { way, frame, .. })) = self.waiting.pop() else {
+            let Some(Reverse(DelayedFrame { link, frame, .. })) = self.delayed.pop() else {
                 break;
             };
-            if let Some(busy) = self.busy.get_mut(&way) {
-                busy.under_way -= 1;
+            if let Some(queue) = self.queues.get_mut(&link) {
+                queue.in_flight -= 1;
             }
             // What is on its way when it is cut is lost.
-            if let Some(card) = self.cards.get(&way.1).filter(|_| !self.cut.contains(&way)) {
-                due.frames.push((Arc::clone(card), frame));
+            if let Some(tap) = self
+                .taps
+                .get(&link.1)
+                .filter(|_| !self.blocked.contains(&link))
+            {
+                due.frames.push((Arc::clone(tap), frame));
             }
         }
         due
@@ -281,59 +286,59 @@ impl Ways {
 mod tests {
     use super::*;
 
-    fn ways() -> Ways {
-        Ways {
-            cards: BTreeMap::new(),
-            cut: BTreeSet::new(),
+    fn links() -> Links {
+        Links {
+            taps: BTreeMap::new(),
+            blocked: BTreeSet::new(),
             qualities: BTreeMap::new(),
-            busy: BTreeMap::new(),
-            waiting: BinaryHeap::new(),
-            count: 0,
-            draw: Stream::new(1, Purpose::Network, 0),
+            queues: BTreeMap::new(),
+            delayed: BinaryHeap::new(),
+            sequence: 0,
+            rng: Stream::new(1, Purpose::Network, 0),
         }
     }
 
     /// When a thousand frames of 100 bytes arrive that are sent at once.
-    fn arrivals(quality: Quality) -> Vec<Duration> {
+    fn arrivals(quality: LinkQuality) -> Vec<Duration> {
         let now = Instant::now();
-        let mut ways = ways();
-        let all = (0..1000).flat_map(|_| ways.arrivals((1, 2), quality, 100, now));
+        let mut links = links();
+        let all = (0..1000).flat_map(|_| links.arrivals((1, 2), quality, 100, now));
         all.map(|at| at - now).collect()
     }
 
     #[tokio::test]
-    async fn a_way_is_as_good_as_it_was_said_to_be() {
+    async fn link_applies_its_configured_quality() {
         let delay = Duration::from_millis(10);
-        let plain = arrivals(Quality {
+        let plain = arrivals(LinkQuality {
             delay,
-            ..Quality::default()
+            ..LinkQuality::default()
         });
         assert_eq!(plain.len(), 1000);
         assert!(plain.is_sorted() && plain[999] <= 16 * delay);
-        let lossy = arrivals(Quality {
+        let lossy = arrivals(LinkQuality {
             loss_ppm: 300_000,
-            ..Quality::default()
+            ..LinkQuality::default()
         });
         assert!((600..800).contains(&lossy.len()), "{}", lossy.len());
-        let twice = arrivals(Quality {
+        let twice = arrivals(LinkQuality {
             repeat_ppm: 300_000,
-            ..Quality::default()
+            ..LinkQuality::default()
         });
         assert!((1200..1400).contains(&twice.len()), "{}", twice.len());
-        let overtaken = arrivals(Quality {
+        let overtaken = arrivals(LinkQuality {
             delay,
             overtake_ppm: 500_000,
-            ..Quality::default()
+            ..LinkQuality::default()
         });
         assert!(!overtaken.is_sorted());
-        let narrow = arrivals(Quality {
+        let narrow = arrivals(LinkQuality {
             bytes_per_second: 100_000,
-            ..Quality::default()
+            ..LinkQuality::default()
         });
         assert_eq!(narrow[999], Duration::from_secs(1));
-        let short = arrivals(Quality {
+        let short = arrivals(LinkQuality {
             queue_max: 8,
-            ..Quality::default()
+            ..LinkQuality::default()
         });
         assert_eq!(short.len(), 8);
     }

@@ -6,35 +6,35 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use quorate_sim::check::Violation;
-use quorate_sim::plan::{Kind, Shape, Way};
+use quorate_sim::plan::{Direction, Kind, Shape};
 use quorate_sim::random::{Purpose, Stream};
-use quorate_sim_clients::cut::cut;
-use quorate_sim_clients::plan::{Plan, Sight};
+use quorate_sim_clients::partition::blocked_links;
+use quorate_sim_clients::plan::{ClusterView, FaultSchedule};
 use tokio::task::JoinHandle;
 
-use super::exchange::exchange;
-use super::journal::{Journal, What};
-use super::sight::{Eyes, View};
-use crate::cluster::{Cluster, Spoil, State};
+use super::journal::{Journal, JournalEvent};
+use super::replacement::replace_member;
+use super::status_poller::{PolledView, StatusPoller};
+use crate::cluster::{Cluster, LinkFault, State};
 use crate::operator::move_leader;
 
 /// A transfer takes no longer.
-const TRANSFER: Duration = Duration::from_secs(2);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What goes wrong, and what has.
-pub(super) struct Faults {
+pub(super) struct FaultInjector {
     cluster: Rc<RefCell<Cluster>>,
     journal: Rc<Journal>,
-    eyes: Rc<Eyes>,
-    plan: Plan,
-    draw: Stream,
+    poller: Rc<StatusPoller>,
+    plan: FaultSchedule,
+    rng: Stream,
     /// How long a machine stays off that went off by itself, about.
-    restart: Duration,
-    later: Vec<(Duration, Later)>,
+    restart_delay: Duration,
+    scheduled: Vec<(Duration, ScheduledAction)>,
     flaps: Vec<Flap>,
-    exchange: Option<Exchange>,
+    replacement: Option<Replacement>,
     /// Members that have been replaced.
-    exchanged: usize,
+    replacements: usize,
     /// Machines whose disk was full once: their processes may end by themselves.
     was_full: BTreeSet<usize>,
     /// Faults that have hit a member, by kind.
@@ -42,7 +42,7 @@ pub(super) struct Faults {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Later {
+enum ScheduledAction {
     Kill(usize),
     Restart(usize),
 }
@@ -50,36 +50,36 @@ enum Later {
 /// A cut that comes and goes.
 struct Flap {
     number: usize,
-    ways: BTreeSet<(usize, usize)>,
+    links: BTreeSet<(usize, usize)>,
     period: Duration,
-    begun: Duration,
+    started_at: Duration,
 }
 
 /// A member that is being replaced.
-struct Exchange {
-    place: usize,
+struct Replacement {
+    index: usize,
     task: JoinHandle<Result<(), Violation>>,
 }
 
-impl Faults {
+impl FaultInjector {
     pub(super) fn new(
         seed: u64,
         options: &quorate_sim::options::Options,
         cluster: Rc<RefCell<Cluster>>,
         journal: Rc<Journal>,
-        eyes: Rc<Eyes>,
+        poller: Rc<StatusPoller>,
     ) -> Self {
         Self {
             cluster,
             journal,
-            eyes,
-            plan: Plan::new(options.plan.clone()),
-            draw: Stream::new(seed, Purpose::Faults, 0),
-            restart: Duration::from_nanos(options.restart_ns),
-            later: Vec::new(),
+            poller,
+            plan: FaultSchedule::new(options.plan.clone()),
+            rng: Stream::new(seed, Purpose::Faults, 0),
+            restart_delay: Duration::from_nanos(options.restart_ns),
+            scheduled: Vec::new(),
             flaps: Vec::new(),
-            exchange: None,
-            exchanged: 0,
+            replacement: None,
+            replacements: 0,
             was_full: BTreeSet::new(),
             counts: BTreeMap::new(),
         }
@@ -87,200 +87,211 @@ impl Faults {
 
     /// Does what is due now.
     pub(super) async fn step(&mut self, now: Duration) -> Result<(), Violation> {
-        self.look_after_processes(now)?;
-        self.look_after_exchange(false).await?;
-        for later in self.take_later(now) {
-            match later {
-                Later::Kill(place) => self.kill(place),
-                Later::Restart(place) => self.start(place)?,
+        self.check_processes(now)?;
+        self.reap_replacement(false).await?;
+        for action in self.take_due_actions(now) {
+            match action {
+                ScheduledAction::Kill(index) => self.kill(index),
+                ScheduledAction::Restart(index) => self.start(index)?,
             }
         }
-        self.flap(now);
-        while let Some(number) = self.find(|plan, sight| plan.ending(now, sight)) {
+        self.update_flaps(now);
+        while let Some(number) = self.find(|plan, view| plan.next_to_end(now, view)) {
             self.plan.end(number);
             self.end(number)?;
         }
-        while let Some(number) = self.find(|plan, sight| plan.due(now, sight)) {
+        while let Some(number) = self.find(|plan, view| plan.next_to_start(now, view)) {
             self.begin(number, now)?;
         }
         Ok(())
     }
 
-    fn find(&self, find: impl FnOnce(&Plan, &dyn Sight) -> Option<usize>) -> Option<usize> {
-        let view = View {
-            eyes: &self.eyes,
+    fn find(
+        &self,
+        find: impl FnOnce(&FaultSchedule, &dyn ClusterView) -> Option<usize>,
+    ) -> Option<usize> {
+        let cluster_view = PolledView {
+            poller: &self.poller,
             cluster: &self.cluster.borrow(),
         };
-        find(&self.plan, &view)
+        find(&self.plan, &cluster_view)
     }
 
-    fn take_later(&mut self, now: Duration) -> Vec<Later> {
-        let (due, later): (Vec<_>, Vec<_>) = std::mem::take(&mut self.later)
+    fn take_due_actions(&mut self, now: Duration) -> Vec<ScheduledAction> {
+        let (due, pending): (Vec<_>, Vec<_>) = std::mem::take(&mut self.scheduled)
             .into_iter()
             .partition(|(at, _)| *at <= now);
-        self.later = later;
-        due.into_iter().map(|(_, later)| later).collect()
+        self.scheduled = pending;
+        due.into_iter().map(|(_, pending)| pending).collect()
     }
 
     /// A process may end by itself only where its disk was full, or where its member is being replaced.
-    fn look_after_processes(&mut self, now: Duration) -> Result<(), Violation> {
+    fn check_processes(&mut self, now: Duration) -> Result<(), Violation> {
         let size = self.cluster.borrow().size();
-        for place in 0..size {
-            if self.is_leaving(place) {
+        for index in 0..size {
+            if self.is_being_replaced(index) {
                 continue;
             }
-            let Some(why) = self.cluster.borrow_mut().ended(place) else {
+            let Some(reason) = self.cluster.borrow_mut().poll_exit(index) else {
                 continue;
             };
-            if !self.was_full.contains(&place) {
-                return Err(Violation::new("converge.live", why));
+            if !self.was_full.contains(&index) {
+                return Err(Violation::new("converge.live", reason));
             }
-            self.happens(place, "stops: its disk has failed");
-            self.later.push((now + self.restart, Later::Restart(place)));
+            self.record_event(index, "stops: its disk has failed");
+            self.scheduled
+                .push((now + self.restart_delay, ScheduledAction::Restart(index)));
         }
         Ok(())
     }
 
-    fn is_leaving(&self, place: usize) -> bool {
-        self.exchange.as_ref().is_some_and(|it| it.place == place)
+    fn is_being_replaced(&self, index: usize) -> bool {
+        self.replacement
+            .as_ref()
+            .is_some_and(|it| it.index == index)
     }
 
-    async fn look_after_exchange(&mut self, waits: bool) -> Result<(), Violation> {
-        let is_over = |it: &mut Exchange| waits || it.task.is_finished();
-        let Some(exchange) = self.exchange.take_if(is_over) else {
+    async fn reap_replacement(&mut self, wait: bool) -> Result<(), Violation> {
+        let is_ready = |it: &mut Replacement| wait || it.task.is_finished();
+        let Some(replacement) = self.replacement.take_if(is_ready) else {
             return Ok(());
         };
-        match exchange.task.await {
-            Ok(exchanged) => exchanged,
+        match replacement.task.await {
+            Ok(result) => result,
             Err(error) => Err(Violation::new("converge.live", error.to_string())),
         }
     }
 
-    fn happens(&self, place: usize, what: &'static str) {
-        let name = self.cluster.borrow().name(place).to_owned();
-        self.journal.note(Some(&name), What::Happens(what));
+    fn record_event(&self, index: usize, description: &'static str) {
+        let name = self.cluster.borrow().name(index).to_owned();
+        self.journal
+            .record(Some(&name), JournalEvent::Lifecycle(description));
     }
 
-    fn kill(&mut self, place: usize) {
-        if !self.is_leaving(place) {
-            self.cluster.borrow_mut().kill(place);
-            self.happens(place, "crashes");
+    fn kill(&mut self, index: usize) {
+        if !self.is_being_replaced(index) {
+            self.cluster.borrow_mut().kill(index);
+            self.record_event(index, "crashes");
         }
     }
 
-    fn go_dark(&mut self, place: usize) {
-        if !self.is_leaving(place) {
-            self.cluster.borrow_mut().go_dark(place);
-            self.happens(place, "loses power");
+    fn power_off(&mut self, index: usize) {
+        if !self.is_being_replaced(index) {
+            self.cluster.borrow_mut().power_off(index);
+            self.record_event(index, "loses power");
         }
     }
 
-    fn start(&mut self, place: usize) -> Result<(), Violation> {
-        if self.is_leaving(place) || self.cluster.borrow().state(place) != State::Down {
+    fn start(&mut self, index: usize) -> Result<(), Violation> {
+        if self.is_being_replaced(index) || self.cluster.borrow().state(index) != State::Down {
             return Ok(());
         }
-        let started = self.cluster.borrow_mut().restart(place);
+        let started = self.cluster.borrow_mut().restart(index);
         started.map_err(|error| Violation::new("converge.live", error))?;
-        self.happens(place, "restarts");
+        self.record_event(index, "restarts");
         Ok(())
     }
 
-    fn flap(&mut self, now: Duration) {
+    fn update_flaps(&mut self, now: Duration) {
         for flap in &self.flaps {
-            let periods = (now - flap.begun).as_nanos() / flap.period.as_nanos().max(1);
-            let ways = periods.is_multiple_of(2).then(|| flap.ways.clone());
-            self.cluster.borrow_mut().cut(flap.number, ways);
+            let periods = (now - flap.started_at).as_nanos() / flap.period.as_nanos().max(1);
+            let links = periods.is_multiple_of(2).then(|| flap.links.clone());
+            self.cluster.borrow_mut().set_partition(flap.number, links);
         }
     }
 
     fn begin(&mut self, number: usize, now: Duration) -> Result<(), Violation> {
         let fault = self.plan.fault(number).clone();
         let size = self.cluster.borrow().size();
-        let leader = self.find(|_, sight| sight.leader());
-        let target = self.plan.target(number, size, leader, &mut self.draw);
+        let leader = self.find(|_, view| view.leader());
+        let target = self.plan.choose_target(number, size, leader, &mut self.rng);
         self.plan.begin(number, now, target);
-        let is_there = self.cluster.borrow().state(target) != State::Down;
-        if self.is_leaving(target) || (!is_there && needs_process(&fault.kind)) {
+        let has_process = self.cluster.borrow().state(target) != State::Down;
+        if self.is_being_replaced(target) || (!has_process && needs_process(&fault.kind)) {
             return Ok(());
         }
-        let length = Duration::from_nanos(fault.until.latest_ns());
+        let duration = Duration::from_nanos(fault.until.latest_ns());
         let kind = fault.kind.name();
         let name = self.cluster.borrow().name(target).to_owned();
-        self.journal.note(Some(&name), What::Begins(number, kind));
-        if self.inflict(number, &fault.kind, target, now, length)? {
+        self.journal
+            .record(Some(&name), JournalEvent::FaultStarted(number, kind));
+        if self.inject(number, &fault.kind, target, now, duration)? {
             *self.counts.entry(kind).or_default() += 1;
         }
         Ok(())
     }
 
     /// Does it; `false` if the cluster could not bear it.
-    fn inflict(
+    fn inject(
         &mut self,
         number: usize,
         kind: &Kind,
         target: usize,
         now: Duration,
-        length: Duration,
+        duration: Duration,
     ) -> Result<bool, Violation> {
         let fail = |error| Violation::new("converge.live", error);
         let size = self.cluster.borrow().size();
         match kind {
             Kind::Crash => self.kill(target),
-            Kind::PowerLoss => self.go_dark(target),
-            Kind::PowerLossAll => self.lose_all_power(now),
+            Kind::PowerLoss => self.power_off(target),
+            Kind::PowerLossAll => self.power_off_all(now),
             Kind::RollingRestart => {
-                for place in 0..size {
-                    let at = now + length * place as u32 / size as u32;
-                    let back = at + length / (3 * size as u32);
-                    self.later.push((at, Later::Kill(place)));
-                    self.later.push((back, Later::Restart(place)));
+                for index in 0..size {
+                    let at = now + duration * index as u32 / size as u32;
+                    let restart_at = at + duration / (3 * size as u32);
+                    self.scheduled.push((at, ScheduledAction::Kill(index)));
+                    self.scheduled
+                        .push((restart_at, ScheduledAction::Restart(index)));
                 }
             }
             Kind::Pause => {
                 self.cluster.borrow_mut().pause(target, true);
-                self.happens(target, "is paused");
+                self.record_event(target, "is paused");
             }
-            Kind::Partition(shape, way) => {
-                let ways = self.ways(*shape, *way, target);
-                self.cluster.borrow_mut().cut(number, Some(ways));
+            Kind::Partition(shape, direction) => {
+                let links = self.partition_links(*shape, *direction, target);
+                self.cluster.borrow_mut().set_partition(number, Some(links));
             }
-            Kind::Flap(shape, way, period_ns) => {
-                let ways = self.ways(*shape, *way, target);
+            Kind::Flap(shape, direction, period_ns) => {
+                let links = self.partition_links(*shape, *direction, target);
                 self.flaps.push(Flap {
                     number,
-                    ways,
+                    links,
                     period: Duration::from_nanos(*period_ns),
-                    begun: now,
+                    started_at: now,
                 });
             }
-            Kind::SlowLinks(times) => self.spoil(number, target, Spoil::Slow(*times)),
-            Kind::LossyLinks(ppm) => self.spoil(number, target, Spoil::Lossy(*ppm)),
-            Kind::NarrowLinks(bytes) => self.spoil(number, target, Spoil::Narrow(*bytes)),
+            Kind::SlowLinks(factor) => self.degrade_links(number, target, LinkFault::Slow(*factor)),
+            Kind::LossyLinks(ppm) => self.degrade_links(number, target, LinkFault::Lossy(*ppm)),
+            Kind::NarrowLinks(bytes) => {
+                self.degrade_links(number, target, LinkFault::Narrow(*bytes))
+            }
             Kind::Reset => {
                 let reset = self.cluster.borrow().reset_connections(target);
                 reset.map_err(fail)?;
             }
             Kind::Transfer => self.transfer(target),
-            Kind::FullDisk(room) => {
+            Kind::FullDisk(free_bytes) => {
                 self.was_full.insert(target);
-                let filled = self.cluster.borrow().fill_disk(target, Some(*room));
+                let filled = self.cluster.borrow().fill_disk(target, Some(*free_bytes));
                 filled.map_err(fail)?;
             }
             Kind::LostDisk | Kind::ReplaceMember => {
                 // One of three, two of five.
-                let is_bearable = self.exchange.is_none() && 2 * (self.exchanged + 1) < size;
-                if !is_bearable {
+                let is_tolerable = self.replacement.is_none() && 2 * (self.replacements + 1) < size;
+                if !is_tolerable {
                     return Ok(false);
                 }
-                self.exchanged += 1;
-                let task = exchange(
+                self.replacements += 1;
+                let task = replace_member(
                     Rc::clone(&self.cluster),
                     Rc::clone(&self.journal),
                     target,
                     *kind == Kind::LostDisk,
                 );
-                self.exchange = Some(Exchange {
-                    place: target,
+                self.replacement = Some(Replacement {
+                    index: target,
                     task: tokio::task::spawn_local(task),
                 });
             }
@@ -289,23 +300,29 @@ impl Faults {
         Ok(true)
     }
 
-    fn ways(&mut self, shape: Shape, way: Way, target: usize) -> BTreeSet<(usize, usize)> {
+    fn partition_links(
+        &mut self,
+        shape: Shape,
+        direction: Direction,
+        target: usize,
+    ) -> BTreeSet<(usize, usize)> {
         let size = self.cluster.borrow().size();
-        cut(shape, way, target, size, &mut self.draw)
+        blocked_links(shape, direction, target, size, &mut self.rng)
     }
 
-    fn spoil(&self, number: usize, target: usize, spoil: Spoil) {
+    fn degrade_links(&self, number: usize, target: usize, fault: LinkFault) {
         let mut cluster = self.cluster.borrow_mut();
-        cluster.spoil(number, Some((target, spoil)));
+        cluster.set_link_fault(number, Some((target, fault)));
     }
 
     /// All machines lose their power, and come back one after the other.
-    pub(super) fn lose_all_power(&mut self, now: Duration) {
+    pub(super) fn power_off_all(&mut self, now: Duration) {
         let size = self.cluster.borrow().size();
-        for place in 0..size {
-            self.go_dark(place);
-            let after = Duration::from_millis(self.draw.between(50, 1_000));
-            self.later.push((now + after, Later::Restart(place)));
+        for index in 0..size {
+            self.power_off(index);
+            let after = Duration::from_millis(self.rng.between(50, 1_000));
+            self.scheduled
+                .push((now + after, ScheduledAction::Restart(index)));
         }
     }
 
@@ -313,36 +330,37 @@ impl Faults {
     fn transfer(&mut self, target: usize) {
         let cluster = self.cluster.borrow();
         let others: Vec<_> = (0..cluster.size())
-            .filter(|place| *place != target)
+            .filter(|index| *index != target)
             .collect();
         if others.is_empty() {
             return;
         }
-        let heir = *self.draw.pick(&others);
+        let successor = *self.rng.pick(&others);
         let url = cluster.client_url(target);
-        let Some(id) = self.eyes.id(heir) else {
+        let Some(id) = self.poller.id(successor) else {
             return;
         };
         // A member that does not lead refuses, rightly.
-        let asked = async move { tokio::time::timeout(TRANSFER, move_leader(&[url], id)).await };
-        drop(tokio::task::spawn_local(asked));
+        let request =
+            async move { tokio::time::timeout(TRANSFER_TIMEOUT, move_leader(&[url], id)).await };
+        drop(tokio::task::spawn_local(request));
     }
 
     fn end(&mut self, number: usize) -> Result<(), Violation> {
         let fault = self.plan.fault(number);
-        let Some(target) = self.plan.hit(number) else {
+        let Some(target) = self.plan.target_of(number) else {
             return Ok(());
         };
         match fault.kind {
             Kind::Crash | Kind::PowerLoss => self.start(target)?,
             Kind::Pause => self.cluster.borrow_mut().pause(target, false),
-            Kind::Partition(..) => self.cluster.borrow_mut().cut(number, None),
+            Kind::Partition(..) => self.cluster.borrow_mut().set_partition(number, None),
             Kind::Flap(..) => {
                 self.flaps.retain(|flap| flap.number != number);
-                self.cluster.borrow_mut().cut(number, None);
+                self.cluster.borrow_mut().set_partition(number, None);
             }
             Kind::SlowLinks(_) | Kind::LossyLinks(_) | Kind::NarrowLinks(_) => {
-                self.cluster.borrow_mut().spoil(number, None);
+                self.cluster.borrow_mut().set_link_fault(number, None);
             }
             Kind::FullDisk(_) => {
                 let emptied = self.cluster.borrow().fill_disk(target, None);
@@ -350,38 +368,38 @@ impl Faults {
             }
             _ => return Ok(()),
         }
-        self.journal.note(None, What::Ends(number));
+        self.journal.record(None, JournalEvent::FaultEnded(number));
         Ok(())
     }
 
     /// Ends everything that is wrong; what has not begun never will.
     pub(super) async fn heal(&mut self) -> Result<(), Violation> {
         self.flaps.clear();
-        self.later.clear();
-        for number in self.plan.ongoing() {
+        self.scheduled.clear();
+        for number in self.plan.active() {
             self.plan.end(number);
-            self.journal.note(None, What::Ends(number));
+            self.journal.record(None, JournalEvent::FaultEnded(number));
         }
         let size = {
             let mut cluster = self.cluster.borrow_mut();
-            cluster.heal_ways();
+            cluster.heal_network();
             cluster.size()
         };
-        for place in 0..size {
-            let emptied = self.cluster.borrow().fill_disk(place, None);
+        for index in 0..size {
+            let emptied = self.cluster.borrow().fill_disk(index, None);
             emptied.map_err(|error| Violation::new("converge.live", error))?;
-            self.cluster.borrow_mut().pause(place, false);
-            self.start(place)?;
+            self.cluster.borrow_mut().pause(index, false);
+            self.start(index)?;
         }
-        self.look_after_exchange(true).await
+        self.reap_replacement(true).await
     }
 
     /// Starts what has ended by itself after all was healed, where that may be.
-    pub(super) fn look_again(&mut self, now: Duration) -> Result<(), Violation> {
-        self.look_after_processes(now)?;
-        for later in self.take_later(Duration::MAX) {
-            if let Later::Restart(place) = later {
-                self.start(place)?;
+    pub(super) fn restart_exited(&mut self, now: Duration) -> Result<(), Violation> {
+        self.check_processes(now)?;
+        for action in self.take_due_actions(Duration::MAX) {
+            if let ScheduledAction::Restart(index) = action {
+                self.start(index)?;
             }
         }
         Ok(())

@@ -5,38 +5,38 @@ use std::cell::RefCell;
 use std::sync::Arc;
 
 use quorate_sim::record::Position;
-use quorate_sim_clients::witness::Witness;
+use quorate_sim_clients::recorder::HistoryRecorder;
 
 /// Everything so far, in order.
 pub(super) struct Journal {
-    witness: Arc<Witness>,
-    notes: RefCell<Vec<Note>>,
+    recorder: Arc<HistoryRecorder>,
+    entries: RefCell<Vec<JournalEntry>>,
 }
 
 /// Something that happened.
 #[derive(Clone, Debug)]
-pub(super) struct Note {
+pub(super) struct JournalEntry {
     /// Nanoseconds since the load began.
     pub(super) at_ns: u64,
     /// What the member is called, if it is about one.
     pub(super) member: Option<String>,
-    pub(super) what: What,
+    pub(super) event: JournalEvent,
 }
 
 #[derive(Clone, Debug)]
-pub(super) enum What {
+pub(super) enum JournalEvent {
     /// A fault of the plan begins: its number and kind.
-    Begins(usize, &'static str),
-    Ends(usize),
+    FaultStarted(usize, &'static str),
+    FaultEnded(usize),
     /// Something that the page knows how to show.
-    Happens(&'static str),
+    Lifecycle(&'static str),
     /// The member says where it is.
-    Says(Said),
+    Status(MemberStatus),
 }
 
 /// What a member says of itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Said {
+pub(super) struct MemberStatus {
     pub(super) id: u64,
     /// The member that it takes for the leader.
     pub(super) leader: u64,
@@ -45,22 +45,22 @@ pub(super) struct Said {
 }
 
 impl Journal {
-    pub(super) fn new(witness: Arc<Witness>) -> Self {
+    pub(super) fn new(recorder: Arc<HistoryRecorder>) -> Self {
         Self {
-            witness,
-            notes: RefCell::default(),
+            recorder,
+            entries: RefCell::default(),
         }
     }
 
-    pub(super) fn note(&self, member: Option<&str>, what: What) {
-        self.notes.borrow_mut().push(Note {
-            at_ns: self.witness.now_ns(),
+    pub(super) fn record(&self, member: Option<&str>, event: JournalEvent) {
+        self.entries.borrow_mut().push(JournalEntry {
+            at_ns: self.recorder.now_ns(),
             member: member.map(str::to_owned),
-            what,
+            event,
         });
     }
 
-    pub(super) fn take(&self) -> Vec<Note> {
-        self.notes.take()
+    pub(super) fn take(&self) -> Vec<JournalEntry> {
+        self.entries.take()
     }
 }

@@ -4,13 +4,14 @@
 //!   found ─► load and faults ─► heal ─► members rest and agree ─► their logs ─► judge ─► page and history
 //! ```
 
-mod doable;
-mod exchange;
 mod faults;
 mod journal;
-mod page;
+mod replacement;
+mod report;
 mod run;
-mod sight;
+mod status_poller;
+mod supported;
 
-pub use doable::{Doable, doable};
-pub use run::{Order, Ran, run};
+pub use crate::compat::world::*;
+pub use run::{RunConfig, RunResult, run};
+pub use supported::{SupportedScenario, resolve_scenario};

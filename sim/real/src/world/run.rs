@@ -12,46 +12,46 @@ use quorate_core::lease;
 use quorate_core::types::MemberId;
 use quorate_sim::check::ledger::Committed;
 use quorate_sim::check::{Facts, Violation};
-use quorate_sim::history::{Compared, Fault, History};
-use quorate_sim_clients::appended::{Appended, committed};
-use quorate_sim_clients::ending::{self, Asked, Patience};
+use quorate_sim::history::{CheckStats, History, HistoryError};
+use quorate_sim_clients::checker::{CheckCounts, LogChecker};
+use quorate_sim_clients::convergence::{self, ConvergenceTimeouts, MemberClient};
 use quorate_sim_clients::history::Outcome;
-use quorate_sim_clients::judge::{Judge, Own};
-use quorate_sim_clients::witness::{Witness, client_of};
-use quorate_sim_clients::{callers, outside, tenants, watchers};
+use quorate_sim_clients::member_log::{MemberLog, committed_log};
+use quorate_sim_clients::recorder::{HistoryRecorder, member_client};
+use quorate_sim_clients::{black_box, kv_clients, lease_clients, watchers};
 use tokio::task::{AbortHandle, LocalSet, spawn_local};
 use tokio::time::{Instant, sleep};
 
-use super::doable::Doable;
-use super::faults::Faults;
-use super::journal::{Journal, Note};
-use super::sight::Eyes;
+use super::faults::FaultInjector;
+use super::journal::{Journal, JournalEntry};
+use super::status_poller::StatusPoller;
+use super::supported::SupportedScenario;
 use crate::cluster::Cluster;
 use crate::logs;
 use crate::network::Network;
 use crate::operator;
-use crate::patience::{PATIENCE, until};
+use crate::retry::{WAIT_TIMEOUT, until};
 use crate::server::Server;
 
 /// Between two looks at what is due.
-const STEP: Duration = Duration::from_millis(10);
+const FAULT_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How long a client waits for an answer.
-const CALL_MAX: Duration = Duration::from_secs(3);
+const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long members must have been at rest.
-const REST: Duration = Duration::from_millis(400);
+const QUIET_PERIOD: Duration = Duration::from_millis(400);
 /// The numbers of clients begin here, by what they do; callers have those before.
-const TENANTS: u64 = 200;
-const HOLDERS: u64 = 300;
-const WATCHERS: u64 = 400;
-const OBSERVER: u64 = 500;
+const FIRST_LEASE_CLIENT: u64 = 200;
+const FIRST_LOCK_CLIENT: u64 = 300;
+const FIRST_WATCH_CLIENT: u64 = 400;
+const OBSERVER_CLIENT: u64 = 500;
 
 /// What is to be run.
 #[derive(Clone, Debug)]
-pub struct Order {
+pub struct RunConfig {
     /// The seed.
     pub seed: u64,
     /// The scenario, as it is run here.
-    pub doable: Doable,
+    pub doable: SupportedScenario,
     /// The server's program.
     pub binary: PathBuf,
     /// Load and faults go on no longer.
@@ -61,13 +61,13 @@ pub struct Order {
 }
 
 /// What a run came to.
-pub struct Ran {
+pub struct RunResult {
     /// What does not hold.
     pub violation: Option<Violation>,
     /// What clients saw, as it is judged from outside.
     pub history: History,
     /// What was compared there.
-    pub compared: Option<Compared>,
+    pub compared: Option<CheckStats>,
     /// Calls of clients, and those that were answered.
     pub calls: (usize, usize),
     /// Responses of watches.
@@ -75,17 +75,17 @@ pub struct Ran {
     /// Facts of the checkers of the simulation.
     pub facts: Facts,
     /// Facts of the other checkers.
-    pub own: Own,
+    pub own: CheckCounts,
     /// Faults that hit a member, by kind.
     pub faults: BTreeMap<&'static str, u64>,
-    pub(super) notes: Vec<Note>,
-    pub(super) seen: quorate_sim_clients::history::History,
-    pub(super) judge: Option<Judge>,
+    pub(super) journal: Vec<JournalEntry>,
+    pub(super) client_history: quorate_sim_clients::history::History,
+    pub(super) checker: Option<LogChecker>,
 }
 
 /// Runs a scenario on a network of its own, which this process is in.
-pub async fn run(order: &Order) -> Result<Ran, String> {
-    LocalSet::new().run_until(live(order)).await
+pub async fn run(config: &RunConfig) -> Result<RunResult, String> {
+    LocalSet::new().run_until(run_phases(config)).await
 }
 
 /// Tasks that end with the run.
@@ -103,166 +103,191 @@ impl Drop for Tasks {
     }
 }
 
-async fn live(order: &Order) -> Result<Ran, String> {
-    let Doable { options, crowd, .. } = &order.doable;
+async fn run_phases(config: &RunConfig) -> Result<RunResult, String> {
+    let SupportedScenario {
+        options,
+        crowd: workload,
+        ..
+    } = &config.doable;
     let network = Network::new()?;
-    network.set_seed(order.seed);
-    let server = Server::new(&order.binary, &order.doable.flags())?;
+    network.set_seed(config.seed);
+    let server = Server::new(&config.binary, &config.doable.flags())?;
     let members = options.members as usize;
-    let quality = order.doable.quality();
-    let mut cluster = Cluster::new(&network, server, &order.directory, members, quality)?;
-    let fills = |fault: &quorate_sim::plan::Fault| fault.kind.name() == "full-disk";
-    if options.plan.iter().any(fills) {
+    let quality = config.doable.quality();
+    let mut cluster = Cluster::new(&network, server, &config.directory, members, quality)?;
+    let fills_disk = |fault: &quorate_sim::plan::Fault| fault.kind.name() == "full-disk";
+    if options.plan.iter().any(fills_disk) {
         cluster.limit_disks()?;
     }
-    cluster.found()?;
+    cluster.bootstrap()?;
     let urls: Vec<_> = (0..members)
-        .map(|place| cluster.client_url(place))
+        .map(|index| cluster.client_url(index))
         .collect();
-    for (place, url) in urls.iter().enumerate() {
-        let what = format!("waiting for {} to serve requests", cluster.name(place));
-        until(&what, async || match cluster.ended(place) {
-            Some(why) => Ok(Err(why)),
+    for (index, url) in urls.iter().enumerate() {
+        let description = format!("waiting for {} to serve requests", cluster.name(index));
+        until(&description, async || match cluster.poll_exit(index) {
+            Some(reason) => Ok(Err(reason)),
             None => operator::read(url).await.map(Ok),
         })
         .await??;
     }
 
-    let witness = Arc::new(Witness::new(order.seed, urls.clone(), CALL_MAX, |_| {}));
-    let journal = Rc::new(Journal::new(Arc::clone(&witness)));
+    let recorder = Arc::new(HistoryRecorder::new(
+        config.seed,
+        urls.clone(),
+        CALL_TIMEOUT,
+        |_| {},
+    ));
+    let journal = Rc::new(Journal::new(Arc::clone(&recorder)));
     let cluster = Rc::new(RefCell::new(cluster));
-    let eyes = Rc::new(Eyes::new(members));
+    let poller = Rc::new(StatusPoller::new(members));
     let mut tasks = Tasks(Vec::new());
-    for place in 0..members {
-        let (eyes, journal) = (Rc::clone(&eyes), Rc::clone(&journal));
-        tasks.start(eyes.watch(Rc::clone(&cluster), journal, place));
+    for index in 0..members {
+        let (poller, journal) = (Rc::clone(&poller), Rc::clone(&journal));
+        tasks.start(poller.poll(Rc::clone(&cluster), journal, index));
     }
-    let crowd = Arc::new(crowd.clone());
+    let workload = Arc::new(workload.clone());
     // They end by themselves: an operation that is under way belongs to the history.
     let mut clients = Vec::new();
-    for (number, mix) in (1..).zip(crowd.callers.iter().copied()) {
-        let (witness, crowd) = (Arc::clone(&witness), Arc::clone(&crowd));
-        clients.push(spawn_local(callers::call(witness, crowd, number, mix)));
-    }
-    for number in 0..crowd.tenants {
-        let (witness, crowd) = (Arc::clone(&witness), Arc::clone(&crowd));
-        clients.push(spawn_local(tenants::hold_leases(
-            witness,
-            crowd,
-            number + TENANTS,
+    for (number, mix) in (1..).zip(workload.callers.iter().copied()) {
+        let (recorder, workload) = (Arc::clone(&recorder), Arc::clone(&workload));
+        clients.push(spawn_local(kv_clients::run_kv_client(
+            recorder, workload, number, mix,
         )));
     }
-    for (number, work) in (HOLDERS..).zip(crowd.holders.iter().copied()) {
-        let witness = Arc::clone(&witness);
-        clients.push(spawn_local(tenants::hold_lock(witness, work, number)));
+    for number in 0..workload.tenants {
+        let (recorder, workload) = (Arc::clone(&recorder), Arc::clone(&workload));
+        clients.push(spawn_local(lease_clients::run_lease_client(
+            recorder,
+            workload,
+            number + FIRST_LEASE_CLIENT,
+        )));
     }
-    for (number, start) in (WATCHERS..).zip(crowd.watchers.iter().copied()) {
-        tasks.start(watchers::watch(Arc::clone(&witness), start, number));
+    for (number, work) in (FIRST_LOCK_CLIENT..).zip(workload.holders.iter().copied()) {
+        let recorder = Arc::clone(&recorder);
+        clients.push(spawn_local(lease_clients::run_lock_client(
+            recorder, work, number,
+        )));
+    }
+    for (number, start) in (FIRST_WATCH_CLIENT..).zip(workload.watchers.iter().copied()) {
+        tasks.start(watchers::watch(Arc::clone(&recorder), start, number));
     }
     // What it hears, and when, tells when something was done at the latest.
-    tasks.start(watchers::watch_everything(Arc::clone(&witness), OBSERVER));
+    tasks.start(watchers::watch_everything(
+        Arc::clone(&recorder),
+        OBSERVER_CLIENT,
+    ));
 
-    let mut faults = Faults::new(
-        order.seed,
+    let mut faults = FaultInjector::new(
+        config.seed,
         options,
         Rc::clone(&cluster),
         Rc::clone(&journal),
-        eyes,
+        poller,
     );
-    let safety = Duration::from_nanos(options.safety_ns);
-    let safety = order.safety_max.map_or(safety, |most| safety.min(most));
-    let mut lived = rage(&mut faults, safety).await;
-    if options.final_power_loss && lived.is_ok() {
-        faults.lose_all_power(safety);
+    let fault_phase = Duration::from_nanos(options.safety_ns);
+    let fault_phase = config
+        .safety_max
+        .map_or(fault_phase, |limit| fault_phase.min(limit));
+    let mut outcome = inject_faults(&mut faults, fault_phase).await;
+    if options.final_power_loss && outcome.is_ok() {
+        faults.power_off_all(fault_phase);
     }
-    if lived.is_ok() {
-        lived = faults.heal().await;
+    if outcome.is_ok() {
+        outcome = faults.heal().await;
     }
-    witness.end();
+    recorder.stop();
     for client in clients {
         client.await.map_err(|error| error.to_string())?;
     }
-    let mut judge = None;
-    if lived.is_ok() {
-        lived = end(order, &witness, &cluster, &mut faults, &mut judge).await;
+    let mut checker = None;
+    if outcome.is_ok() {
+        outcome = converge_and_check(config, &recorder, &cluster, &mut faults, &mut checker).await;
     }
     drop(tasks);
-    let seen = witness.history().clone();
-    let history = outside::history(&seen.calls);
-    let (compared, contradiction) = match history.judge() {
+    let client_history = recorder.history().clone();
+    let history = black_box::history(&client_history.calls);
+    let (compared, history_violation) = match history.check() {
         Ok(compared) => (Some(compared), None),
         // Too much is unknown to tell; the log's judge has told.
-        Err(Fault::GaveUp { .. }) => (None, None),
-        Err(fault) => (None, Some(explain(&history, &fault))),
+        Err(HistoryError::GaveUp { .. }) => (None, None),
+        Err(fault) => (None, Some(to_violation(&history, &fault))),
     };
-    let answered = (seen.calls.iter()).filter(|it| matches!(it.outcome, Outcome::Answered(_)));
-    Ok(Ran {
-        violation: lived.err().or(contradiction),
+    let succeeded =
+        (client_history.calls.iter()).filter(|it| matches!(it.outcome, Outcome::Answered(_)));
+    Ok(RunResult {
+        violation: outcome.err().or(history_violation),
         compared,
         history,
-        calls: (seen.calls.len(), answered.count()),
-        watched: seen.watches.iter().map(|it| it.responses.len()).sum(),
-        facts: judge
+        calls: (client_history.calls.len(), succeeded.count()),
+        watched: client_history
+            .watches
+            .iter()
+            .map(|it| it.responses.len())
+            .sum(),
+        facts: checker
             .as_ref()
-            .map_or_else(Facts::new, |judge: &Judge| judge.facts.clone()),
-        own: judge
+            .map_or_else(Facts::new, |checker: &LogChecker| checker.facts.clone()),
+        own: checker
             .as_ref()
-            .map_or_else(Own::default, |judge| judge.own.clone()),
+            .map_or_else(CheckCounts::default, |checker| checker.own.clone()),
         faults: std::mem::take(&mut faults.counts),
-        notes: journal.take(),
-        seen,
-        judge,
+        journal: journal.take(),
+        client_history,
+        checker,
     })
 }
 
 /// Lets things go wrong for a time.
-async fn rage(faults: &mut Faults, safety: Duration) -> Result<(), Violation> {
-    let begun = Instant::now();
-    while begun.elapsed() < safety {
-        faults.step(begun.elapsed()).await?;
-        sleep(STEP).await;
+async fn inject_faults(faults: &mut FaultInjector, fault_phase: Duration) -> Result<(), Violation> {
+    let started = Instant::now();
+    while started.elapsed() < fault_phase {
+        faults.step(started.elapsed()).await?;
+        sleep(FAULT_POLL_INTERVAL).await;
     }
     Ok(())
 }
 
 /// Everything is healed and clients have ended: members must come to rest, and what was seen must follow from
 /// their logs.
-async fn end(
-    order: &Order,
-    witness: &Witness,
+async fn converge_and_check(
+    config: &RunConfig,
+    recorder: &HistoryRecorder,
     cluster: &RefCell<Cluster>,
-    faults: &mut Faults,
-    judged: &mut Option<Judge>,
+    faults: &mut FaultInjector,
+    checker_slot: &mut Option<LogChecker>,
 ) -> Result<(), Violation> {
-    let patience = Patience {
-        deadline: Instant::now() + PATIENCE,
+    let timeouts = ConvergenceTimeouts {
+        deadline: Instant::now() + WAIT_TIMEOUT,
         look: Duration::from_millis(100),
-        rest: REST,
+        rest: QUIET_PERIOD,
     };
-    let asked = |place| {
+    let connect = |index| {
         let cluster = cluster.borrow();
-        Asked {
-            name: cluster.name(place).to_owned(),
-            client: client_of(&cluster.client_url(place), Duration::from_secs(5)),
+        MemberClient {
+            name: cluster.name(index).to_owned(),
+            client: member_client(&cluster.client_url(index), Duration::from_secs(5)),
         }
     };
     let size = cluster.borrow().size();
-    let members: Vec<_> = (0..size).map(asked).collect();
+    let members: Vec<_> = (0..size).map(connect).collect();
     loop {
         let applied = {
-            let settling = ending::settle(&members, &patience);
+            let settling = convergence::wait_for_convergence(&members, &timeouts);
             tokio::pin!(settling);
             loop {
                 tokio::select! {
                     settled = &mut settling => break settled?,
-                    () = sleep(STEP * 10) => faults.look_again(Duration::ZERO)?,
+                    () = sleep(FAULT_POLL_INTERVAL * 10) => faults.restart_exited(Duration::ZERO)?,
                 }
             }
         };
-        let judge = judged.insert(read_logs(order, witness, &cluster.borrow(), applied)?);
-        let verdict = ending::judge(judge, &members, witness, &patience).await;
+        let checker = checker_slot.insert(read_logs(config, recorder, &cluster.borrow(), applied)?);
+        let verdict = convergence::check_final_state(checker, &members, recorder, &timeouts).await;
         // What was under way when a way was cut may arrive seconds after it is whole again.
-        if ending::newest_index(&members).await <= applied || Instant::now() >= patience.deadline {
+        if convergence::max_commit_index(&members).await <= applied
+            || Instant::now() >= timeouts.deadline
+        {
             return verdict;
         }
     }
@@ -270,52 +295,55 @@ async fn end(
 
 /// The judge of what the members' logs hold up to an index that all have applied.
 fn read_logs(
-    order: &Order,
-    witness: &Witness,
+    config: &RunConfig,
+    recorder: &HistoryRecorder,
     cluster: &Cluster,
     applied: u64,
-) -> Result<Judge, Violation> {
-    let read = |place: usize| {
-        let entries = logs::read(cluster.data(place));
+) -> Result<LogChecker, Violation> {
+    let read = |index: usize| {
+        let entries = logs::read(cluster.data(index));
         let entries = entries.map_err(|error| Violation::new("durable.recovered", error))?;
-        Ok((MemberId(place as u64 + 1), Appended::of_log(entries)))
+        Ok((MemberId(index as u64 + 1), MemberLog::from_entries(entries)))
     };
     let logs = (0..cluster.size())
         .map(read)
         .collect::<Result<BTreeMap<_, _>, _>>()?;
-    let entries = committed(&logs, applied)?;
-    let heard = first_heard(witness);
+    let entries = committed_log(&logs, applied)?;
+    let delivered_at = first_delivery_times(recorder);
     // An entry that changed nothing is never heard of.
-    let before = Cell::new(1);
-    let appended = |it: &Committed| {
-        let is_heard = before.replace(it.revision) < it.revision;
-        heard.get(&it.revision).copied().filter(|_| is_heard)
+    let previous_revision = Cell::new(1);
+    let appended_by = |it: &Committed| {
+        let has_events = previous_revision.replace(it.revision) < it.revision;
+        delivered_at
+            .get(&it.revision)
+            .copied()
+            .filter(|_| has_events)
     };
-    let options = &order.doable.options;
+    let options = &config.doable.options;
     let lease = lease::Config::new(options.tick, options.election_ticks, false);
-    Ok(Judge::new(entries, appended, lease.ttl_min))
+    Ok(LogChecker::new(entries, appended_by, lease.ttl_min))
 }
 
 /// When the first watcher heard of each revision.
-fn first_heard(witness: &Witness) -> BTreeMap<i64, u64> {
-    let mut heard: BTreeMap<i64, u64> = BTreeMap::new();
-    for watched in &witness.history().watches {
-        for (at_ns, response) in &watched.responses {
+fn first_delivery_times(recorder: &HistoryRecorder) -> BTreeMap<i64, u64> {
+    let mut delivered_at: BTreeMap<i64, u64> = BTreeMap::new();
+    for watch_history in &recorder.history().watches {
+        for (at_ns, response) in &watch_history.responses {
             for kv in response.events.iter().filter_map(|event| event.kv.as_ref()) {
-                let first = heard.entry(kv.mod_revision).or_insert(*at_ns);
+                let first = delivered_at.entry(kv.mod_revision).or_insert(*at_ns);
                 *first = (*first).min(*at_ns);
             }
         }
     }
-    heard
+    delivered_at
 }
 
 /// What is wrong with a history, with the operations that it is about.
-fn explain(history: &History, fault: &Fault) -> Violation {
+fn to_violation(history: &History, fault: &HistoryError) -> Violation {
     let operation = match fault {
-        Fault::Violation { operation, .. }
-        | Fault::Malformed { operation, .. }
-        | Fault::GaveUp { operation } => *operation,
+        HistoryError::Violation { operation, .. }
+        | HistoryError::Malformed { operation, .. }
+        | HistoryError::GaveUp { operation } => *operation,
     };
     let detail = format!("{fault}: {:?}", history.0[operation]);
     Violation::new("linearizable.history", detail)

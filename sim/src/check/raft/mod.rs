@@ -8,13 +8,13 @@ use quorate_core::types::{MemberId, WriteNumber};
 use quorate_proto::raftpb::{Entry, HardState, Message, MessageType};
 
 use super::addresses::Addresses;
-use super::confirmed::Confirmations;
-use super::durability::{Found, check_found};
+use super::durability::{RecoveredLog, check_recovered};
 use super::ledger::Ledger;
-use super::members::History;
+use super::members::MembershipHistory;
+use super::read_index::Confirmations;
 use super::shadow::Shadow;
 use super::{Facts, Violation, commitment, intersection, promotion, show};
-use crate::by_member::ByMember;
+use crate::member_map::MemberMap;
 
 /// What a member says of itself.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -47,19 +47,19 @@ impl fmt::Display for Position {
 /// Everything that is remembered to judge by.
 #[derive(Debug)]
 pub struct Raft {
-    members: ByMember<Followed>,
+    members: MemberMap<TrackedMember>,
     /// The entries up to here are the same on all members by agreement: they make the members.
-    founding: u64,
+    bootstrap_index: u64,
     /// The members at each index.
-    pub history: History,
+    pub history: MembershipHistory,
     /// Which member has answered which leader's heartbeats, and when.
     pub confirmations: Confirmations,
     /// Where they were to be reached when.
     pub addresses: Addresses,
     /// For each committed entry: what its leader had applied before it called the entry committed.
-    committed_after: Vec<u64>,
+    applied_before_commit: Vec<u64>,
     /// For each committed entry: the term in which it was.
-    committed_in: Vec<u64>,
+    commit_terms: Vec<u64>,
     leaders: BTreeMap<u64, MemberId>,
     votes: BTreeMap<(MemberId, u64), MemberId>,
     /// For each (index, term) that was ever seen: the entry and the term before it.
@@ -67,31 +67,33 @@ pub struct Raft {
 }
 
 #[derive(Debug, Default)]
-struct Followed {
+struct TrackedMember {
     shadow: Shadow,
     position: Position,
     /// Whether nothing was heard of it since it began: its checkpoint may be ahead of its commit index.
-    is_new: bool,
+    just_restarted: bool,
     /// The applied index that it began with.
-    restored: u64,
+    applied_at_restart: u64,
     /// What its node knew its disk to hold after its last turn.
     known_durable: u64,
     /// The most that its disk ever held.
-    reached: u64,
+    max_durable_index: u64,
 }
 
 impl Raft {
     /// A cluster of these voters, whose first `founding` entries are agreed upon beforehand.
-    pub fn new(voters: &[MemberId], founding: u64) -> Self {
-        let members = voters.iter().map(|&voter| (voter, Followed::default()));
+    pub fn new(voters: &[MemberId], bootstrap_index: u64) -> Self {
+        let members = voters
+            .iter()
+            .map(|&voter| (voter, TrackedMember::default()));
         Self {
             members: members.collect(),
-            founding,
-            history: History::new(voters),
+            bootstrap_index,
+            history: MembershipHistory::new(voters),
             confirmations: Confirmations::default(),
             addresses: Addresses::default(),
-            committed_after: Vec::new(),
-            committed_in: Vec::new(),
+            applied_before_commit: Vec::new(),
+            commit_terms: Vec::new(),
             leaders: BTreeMap::new(),
             votes: BTreeMap::new(),
             entries: BTreeMap::new(),
@@ -110,32 +112,36 @@ impl Raft {
 
     /// A machine is there that may become a member.
     pub fn add(&mut self, member: MemberId) {
-        self.members.insert(member, Followed::default());
+        self.members.insert(member, TrackedMember::default());
     }
 
     /// Whether a committed entry is on the disks of a quorum: of the members that its leader went by, or of later ones.
     pub fn on_quorum(&self, entry: &Entry) -> bool {
-        let after = self.committed_after.get(entry.index as usize - 1);
+        let after = self.applied_before_commit.get(entry.index as usize - 1);
         self.on_quorum_since(entry, after.copied().unwrap_or(0))
     }
 
     fn on_quorum_since(&self, entry: &Entry, index: u64) -> bool {
-        let holds = |member| self.holds(member, entry);
+        let holds = |member| self.has_synced(member, entry);
         let mut since = self.history.since(index);
         since.any(|members| members.have_quorum(holds))
     }
 
-    fn holds(&self, member: MemberId, entry: &Entry) -> bool {
-        let followed = self.members.get(&member);
-        followed.is_some_and(|it| it.shadow.durable.entry(entry.index) == Some(entry))
+    fn has_synced(&self, member: MemberId, entry: &Entry) -> bool {
+        let tracked = self.members.get(&member);
+        tracked.is_some_and(|it| it.shadow.durable.entry(entry.index) == Some(entry))
     }
 
     /// How far an entry is from a quorum of the voters at an index.
-    fn holders(&self, entry: &Entry, index: u64) -> &'static str {
+    fn describe_replicas(&self, entry: &Entry, index: u64) -> &'static str {
         let voters = &self.history.at(index).voters;
-        match voters.iter().filter(|it| self.holds(**it, entry)).count() {
+        match voters
+            .iter()
+            .filter(|it| self.has_synced(**it, entry))
+            .count()
+        {
             0 => "no voter",
-            holders if 2 * holders == voters.len() => "only half of the voters",
+            replicas if 2 * replicas == voters.len() => "only half of the voters",
             _ => "only a minority of the voters",
         }
     }
@@ -168,8 +174,8 @@ impl Raft {
         member: MemberId,
         write: &Write,
     ) -> Result<(), Violation> {
-        let followed = self.members.get_mut(&member).expect("a member");
-        let (before, shadow) = (followed.shadow.write_last.0, &mut followed.shadow);
+        let tracked = self.members.get_mut(&member).expect("a member");
+        let (before, shadow) = (tracked.shadow.write_last.0, &mut tracked.shadow);
         facts.expect("contract.output", write.number.0 == before + 1, || {
             format!(
                 "{} issued WAL writes out of sequence: write {} followed write {before}",
@@ -178,11 +184,11 @@ impl Raft {
             )
         })?;
         if let Some(first) = write.entries.first() {
-            let committed = followed.position.committed;
-            let keeps = shadow.memory.entry(first.index) == Some(first);
+            let committed = tracked.position.committed;
+            let is_unchanged = shadow.memory.entry(first.index) == Some(first);
             facts.expect(
                 "raft.committed-immutable",
-                first.index > committed || keeps,
+                first.index > committed || is_unchanged,
                 || {
                     format!(
                         "{} overwrote entry {}, but its commit index was already {committed}",
@@ -193,9 +199,9 @@ impl Raft {
             )?;
         }
         let restored = (write.install.as_ref().zip(write.snapshot.as_ref()))
-            .map(|(_, record)| chain(&self.entries, record.index.0, record.term.0));
-        let follows = shadow.emit(write, restored);
-        facts.expect("contract.output", follows, || {
+            .map(|(_, record)| log_ending_at(&self.entries, record.index.0, record.term.0));
+        let is_contiguous = shadow.emit(write, restored);
+        facts.expect("contract.output", is_contiguous, || {
             format!(
                 "{} left a gap in its log with WAL write {}",
                 show::member(member),
@@ -231,13 +237,13 @@ impl Raft {
 
     /// A member's disk has everything up to a write.
     pub fn on_written(&mut self, member: MemberId, number: WriteNumber) {
-        let followed = self.members.get_mut(&member).expect("a member");
-        followed.shadow.written(number);
-        followed.reached = followed.reached.max(followed.shadow.durable.last());
+        let tracked = self.members.get_mut(&member).expect("a member");
+        tracked.shadow.written(number);
+        tracked.max_durable_index = tracked.max_durable_index.max(tracked.shadow.durable.last());
     }
 
     /// The newest term that has had a leader.
-    pub fn led(&self) -> u64 {
+    pub fn newest_leader_term(&self) -> u64 {
         let newest = self.leaders.last_key_value();
         newest.map_or(0, |(term, _)| *term)
     }
@@ -267,16 +273,16 @@ impl Raft {
         leader: MemberId,
         learner: MemberId,
     ) -> Result<(), Violation> {
-        let Followed {
+        let TrackedMember {
             shadow,
             known_durable,
             ..
         } = &self.members[&leader];
         // What a write on its way takes back does not count for the leader.
         let is_kept = |index: &u64| shadow.durable.term(*index) == shadow.memory.term(*index);
-        let own = (0..=*known_durable).rev().find(is_kept).unwrap_or(0);
-        let reached = self.members[&learner].reached;
-        promotion::check_accepted(facts, leader, learner, own, reached)
+        let leader_index = (0..=*known_durable).rev().find(is_kept).unwrap_or(0);
+        let learner_index = self.members[&learner].max_durable_index;
+        promotion::check_accepted(facts, leader, learner, leader_index, learner_index)
     }
 
     /// A message leaves: what it promises must be on the disk.
@@ -289,8 +295,8 @@ impl Raft {
         self.confirmations.on_send(message);
         let shadow = &self.members[&from].shadow;
         let HardState { term, vote, .. } = shadow.hard_state;
-        let voted = || {
-            let how = match shadow.awaits_hard_state() {
+        let vote_message = || {
+            let how = match shadow.has_pending_hard_state() {
                 true => "before fsync",
                 false => "without writing it to disk",
             };
@@ -312,8 +318,8 @@ impl Raft {
         match message.kind() {
             Ok(MessageType::MsgAppResp) if !message.reject => {
                 let last = shadow.durable.last();
-                let kept = shadow.has_reached(message.term, message.index);
-                facts.expect("raft.promise", kept, || {
+                let is_durable = shadow.has_reached(message.term, message.index);
+                facts.expect("raft.promise", is_durable, || {
                     format!(
                         "{} acknowledged entries before fsync: it acknowledged index {} to {} in \
                          term {}, but its disk has term {term} and a log that ends at index \
@@ -326,13 +332,14 @@ impl Raft {
                 })
             }
             Ok(MessageType::MsgVoteResp) if !message.reject => {
-                let kept = term > message.term || (term == message.term && vote == message.to);
-                facts.expect("raft.promise", kept, voted)?;
+                let is_durable =
+                    term > message.term || (term == message.term && vote == message.to);
+                facts.expect("raft.promise", is_durable, vote_message)?;
                 self.on_vote(facts, from, message.term, MemberId(message.to))
             }
             Ok(MessageType::MsgVote) => {
-                let kept = term > message.term || (term == message.term && vote == from.0);
-                facts.expect("raft.promise", kept, voted)?;
+                let is_durable = term > message.term || (term == message.term && vote == from.0);
+                facts.expect("raft.promise", is_durable, vote_message)?;
                 self.on_vote(facts, from, message.term, from)
             }
             Ok(MessageType::MsgApp | MessageType::MsgHeartbeat) => {
@@ -384,52 +391,52 @@ impl Raft {
         member: MemberId,
         position: Position,
     ) -> Result<(), Violation> {
-        let followed = self.members.get_mut(&member).expect("a member");
-        if std::mem::take(&mut followed.is_new) {
-            followed.restored = position.applied;
+        let tracked = self.members.get_mut(&member).expect("a member");
+        if std::mem::take(&mut tracked.just_restarted) {
+            tracked.applied_at_restart = position.applied;
         }
-        let before = std::mem::replace(&mut followed.position, position);
-        let last = followed.shadow.memory.last();
-        let grows = position.term >= before.term
+        let before = std::mem::replace(&mut tracked.position, position);
+        let last = tracked.shadow.memory.last();
+        let is_monotonic = position.term >= before.term
             && position.committed >= before.committed
             && position.applied >= before.applied
-            && position.applied <= position.committed.max(followed.restored)
+            && position.applied <= position.committed.max(tracked.applied_at_restart)
             && position.committed <= last;
-        facts.expect("raft.monotone", grows, || {
+        facts.expect("raft.monotone", is_monotonic, || {
             format!(
                 "{} {}",
                 show::member(member),
-                regression(before, position, last)
+                describe_regression(before, position, last)
             )
         })?;
-        followed.known_durable = followed.shadow.durable.last();
+        tracked.known_durable = tracked.shadow.durable.last();
         if position.committed > before.committed {
             self.on_commit(facts, ledger, member, before)?;
         }
         if position.leads && !(before.leads && before.term == position.term) {
             self.on_leader(facts, member, position.term)?;
-            self.check_complete(facts, ledger, member)?;
+            self.check_leader_completeness(facts, ledger, member)?;
         }
         Ok(())
     }
 
     /// A leader holds what was committed in earlier terms. Votes may arrive so late that a later leader has committed
     /// more by then, which this one cannot know (Raft paper, 5.4.3, speaks of leaders of higher terms).
-    fn check_complete(
+    fn check_leader_completeness(
         &self,
         facts: &mut Facts,
         ledger: &Ledger,
         member: MemberId,
     ) -> Result<(), Violation> {
-        let Followed {
+        let TrackedMember {
             position, shadow, ..
         } = &self.members[&member];
         let earlier = |term: &u64| *term < position.term;
         let index = self
-            .committed_in
+            .commit_terms
             .iter()
             .rposition(earlier)
-            .map_or(0, |place| place as u64 + 1);
+            .map_or(0, |position_in_log| position_in_log as u64 + 1);
         let newest = ledger.get(index).map(|committed| &committed.entry);
         let complete = newest.is_none_or(|entry| shadow.memory.entry(index) == Some(entry));
         facts.expect("raft.leader-completeness", complete, || {
@@ -449,15 +456,15 @@ impl Raft {
         member: MemberId,
         before: Position,
     ) -> Result<(), Violation> {
-        let Followed {
+        let TrackedMember {
             position, shadow, ..
         } = &self.members[&member];
-        if position.committed > ledger.last().max(self.founding) {
-            commitment::check_first(facts, member, &shadow.memory, before, *position)?;
+        if position.committed > ledger.last().max(self.bootstrap_index) {
+            commitment::check_first_commit(facts, member, &shadow.memory, before, *position)?;
         }
         for index in before.committed + 1..=position.committed {
-            let followed = &self.members[&member];
-            let entry = followed.shadow.memory.entry(index).expect("within the log");
+            let tracked = &self.members[&member];
+            let entry = tracked.shadow.memory.entry(index).expect("within the log");
             if let Some(known) = ledger.get(index) {
                 facts.expect("raft.committed-immutable", known.entry == *entry, || {
                     let (here, there) = (entry.term, known.entry.term);
@@ -469,25 +476,25 @@ impl Raft {
                 })?;
             } else {
                 let is_agreed =
-                    index <= self.founding || self.on_quorum_since(entry, before.applied);
+                    index <= self.bootstrap_index || self.on_quorum_since(entry, before.applied);
                 facts.expect("raft.committed-on-quorum", is_agreed, || {
-                    let holders = self.holders(entry, before.applied);
+                    let replicas = self.describe_replicas(entry, before.applied);
                     format!(
-                        "{} committed entry {index} (term {}), which {holders} had synced to disk",
+                        "{} committed entry {index} (term {}), which {replicas} had synced to disk",
                         show::member(member),
                         entry.term
                     )
                 })?;
                 let entry = entry.clone();
                 self.addresses.push(&entry);
-                if self.history.push(&entry) && index > self.founding {
+                if self.history.push(&entry) && index > self.bootstrap_index {
                     let (before, after) = (self.history.at(index - 1), self.history.last());
                     intersection::check_step(facts, index, before, after)?;
                 }
-                self.committed_after.push(before.applied);
+                self.applied_before_commit.push(before.applied);
                 // A leader that has heard of a higher term since then has led in the term before.
-                let led = if before.leads { before } else { *position };
-                self.committed_in.push(led.term);
+                let as_leader = if before.leads { before } else { *position };
+                self.commit_terms.push(as_leader.term);
                 ledger.push(entry);
             }
         }
@@ -496,8 +503,8 @@ impl Raft {
 
     /// A member's process has ended. What it knew but its disk does not is forgotten.
     pub fn on_stop(&mut self, member: MemberId) {
-        let followed = self.members.get_mut(&member).expect("a member");
-        followed.position.leads = false;
+        let tracked = self.members.get_mut(&member).expect("a member");
+        tracked.position.leads = false;
     }
 
     /// A member begins with what its disk holds.
@@ -506,9 +513,9 @@ impl Raft {
         facts: &mut Facts,
         ledger: &Ledger,
         member: MemberId,
-        found: &Found<'_>,
+        found: &RecoveredLog<'_>,
     ) -> Result<(), Violation> {
-        let followed = self.members.get_mut(&member).expect("a member");
+        let tracked = self.members.get_mut(&member).expect("a member");
         facts.expect("durable.recovered", found.base <= ledger.last(), || {
             let (base, last) = (found.base, ledger.last());
             format!(
@@ -517,22 +524,22 @@ impl Raft {
                 show::member(member)
             )
         })?;
-        check_found(facts, "durable.recovered", member, &followed.shadow, found)?;
-        let durable = &followed.shadow.durable;
+        check_recovered(facts, "durable.recovered", member, &tracked.shadow, found)?;
+        let durable = &tracked.shadow.durable;
         let restored = match durable.term(found.base) {
             Some(term) if term == found.base_term => durable.up_to(found.base),
-            _ => chain(&self.entries, found.base, found.base_term),
+            _ => log_ending_at(&self.entries, found.base, found.base_term),
         };
-        followed
+        tracked
             .shadow
             .restart(restored, found.entries, found.hard_state);
         // A write that was never reported as durable may have survived all the same.
-        followed.reached = followed.reached.max(followed.shadow.durable.last());
-        followed.position = Position {
+        tracked.max_durable_index = tracked.max_durable_index.max(tracked.shadow.durable.last());
+        tracked.position = Position {
             term: found.hard_state.term,
             ..Position::default()
         };
-        followed.is_new = true;
+        tracked.just_restarted = true;
         if self.members.len() == 1 {
             // Alone, a member leads before its vote is on the disk: it may lead in the same term again, and nobody
             // has seen what it wrote the first time.
@@ -544,7 +551,7 @@ impl Raft {
 }
 
 /// Describes which part of `raft.monotone` a new position violates.
-fn regression(before: Position, now: Position, last: u64) -> String {
+fn describe_regression(before: Position, now: Position, last: u64) -> String {
     let counters = [
         ("term", before.term, now.term),
         ("commit index", before.committed, now.committed),
@@ -560,7 +567,7 @@ fn regression(before: Position, now: Position, last: u64) -> String {
 }
 
 /// The entries up to one, as they were seen.
-fn chain(
+fn log_ending_at(
     entries: &BTreeMap<(u64, u64), (Entry, u64)>,
     mut index: u64,
     mut term: u64,

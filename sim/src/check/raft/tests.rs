@@ -97,7 +97,7 @@ fn property(result: Result<(), Violation>) -> &'static str {
 }
 
 #[test]
-fn a_sound_run_is_accepted_and_committed() {
+fn accepts_valid_run_and_extends_the_ledger() {
     let mut run = Run::new();
     for member in [A, B] {
         run.write(member, &[(1, 1), (2, 1)], (1, 1));
@@ -108,7 +108,7 @@ fn a_sound_run_is_accepted_and_committed() {
 }
 
 #[test]
-fn two_leaders_in_a_term_are_seen() {
+fn detects_two_leaders_in_one_term() {
     let mut run = Run::new();
     run.position(A, 3, 0, true).unwrap();
     assert_eq!(
@@ -123,7 +123,7 @@ fn two_leaders_in_a_term_are_seen() {
 }
 
 #[test]
-fn a_second_vote_is_seen_even_when_the_first_was_forgotten() {
+fn detects_double_vote_after_first_vote_is_overwritten() {
     let mut run = Run::new();
     run.write(A, &[], (2, B.0));
     run.send(MessageType::MsgVoteResp, A, B, 2, 0).unwrap();
@@ -135,7 +135,7 @@ fn a_second_vote_is_seen_even_when_the_first_was_forgotten() {
 }
 
 #[test]
-fn a_promise_before_its_sync_is_seen() {
+fn detects_ack_and_vote_before_fsync() {
     let mut run = Run::new();
     run.emit(A, &[(1, 1)], (1, B.0)).unwrap();
     assert_eq!(
@@ -151,7 +151,7 @@ fn a_promise_before_its_sync_is_seen() {
 }
 
 #[test]
-fn a_commit_without_a_durable_quorum_is_seen() {
+fn detects_commit_without_durable_quorum() {
     let mut run = Run::new();
     run.write(A, &[(1, 1)], (1, A.0));
     run.emit(B, &[(1, 1)], (1, A.0)).unwrap();
@@ -162,7 +162,7 @@ fn a_commit_without_a_durable_quorum_is_seen() {
 }
 
 #[test]
-fn a_changed_commit_is_seen() {
+fn detects_overwritten_committed_entry() {
     let mut run = Run::new();
     for member in [A, B] {
         run.write(member, &[(1, 1)], (1, A.0));
@@ -180,7 +180,7 @@ fn a_changed_commit_is_seen() {
 }
 
 #[test]
-fn a_leader_that_lacks_a_commit_is_seen() {
+fn detects_leader_missing_a_committed_entry() {
     let mut run = Run::new();
     for member in [A, B] {
         run.write(member, &[(1, 1)], (1, A.0));
@@ -193,7 +193,7 @@ fn a_leader_that_lacks_a_commit_is_seen() {
 }
 
 #[test]
-fn a_leader_of_an_earlier_term_need_not_hold_what_a_later_one_has_committed() {
+fn leader_may_lack_entries_committed_in_later_terms() {
     let mut run = Run::new();
     for member in [A, B] {
         run.write(member, &[(1, 1), (2, 3)], (3, A.0));
@@ -209,7 +209,7 @@ fn a_leader_of_an_earlier_term_need_not_hold_what_a_later_one_has_committed() {
 }
 
 #[test]
-fn entries_that_are_equal_after_different_ones_are_seen() {
+fn detects_log_matching_violation() {
     let mut run = Run::new();
     run.write(A, &[(1, 1), (2, 3)], (3, A.0));
     assert_eq!(
@@ -219,7 +219,7 @@ fn entries_that_are_equal_after_different_ones_are_seen() {
 }
 
 #[test]
-fn what_goes_back_is_seen() {
+fn detects_term_regression_and_commit_beyond_log() {
     let mut run = Run::new();
     run.position(A, 5, 0, false).unwrap();
     assert_eq!(property(run.position(A, 4, 0, false)), "raft.monotone");
@@ -227,7 +227,7 @@ fn what_goes_back_is_seen() {
 }
 
 #[test]
-fn writes_out_of_count_and_gaps_are_seen() {
+fn detects_out_of_sequence_writes_and_log_gaps() {
     let mut run = Run::new();
     assert_eq!(property(run.emit(A, &[(2, 1)], (1, 0))), "contract.output");
     let write = Write {
@@ -245,7 +245,7 @@ fn writes_out_of_count_and_gaps_are_seen() {
 }
 
 #[test]
-fn what_a_restart_lost_is_seen() {
+fn detects_data_loss_on_restart() {
     let entry = |index, term| Entry::normal(term, index, Bytes::new());
     let state = |term, vote| HardState {
         term,
@@ -260,7 +260,7 @@ fn what_a_restart_lost_is_seen() {
             facts,
             ledger,
         } = &mut run;
-        let found = Found {
+        let found = RecoveredLog {
             base_term: 0,
             base: 0,
             entries,
@@ -282,7 +282,7 @@ fn what_a_restart_lost_is_seen() {
 }
 
 #[test]
-fn what_survived_unsynced_counts_for_a_promotion() {
+fn recovered_unsynced_entries_count_toward_promotion() {
     let mut run = Run::new();
     run.write(A, &[(1, 1), (2, 1)], (1, A.0));
     run.position(A, 1, 0, true).unwrap();
@@ -291,7 +291,7 @@ fn what_survived_unsynced_counts_for_a_promotion() {
     let promote = |run: &mut Run| run.raft.check_promotion(&mut run.facts, A, B);
     assert_eq!(property(promote(&mut run)), "members.promotion");
     let entries = [1, 2].map(|index| Entry::normal(1, index, Bytes::new()));
-    let found = Found {
+    let found = RecoveredLog {
         base_term: 0,
         base: 0,
         entries: &entries,

@@ -7,62 +7,64 @@ use std::convert::Infallible;
 
 use bytes::Bytes;
 use quorate_core::boundary::Response;
-use quorate_core::checkpoint::{self, Contents, ImageError, Loaded};
+use quorate_core::checkpoint::{self, Contents, DatabaseError, Loaded};
 use quorate_core::mvcc::{Row, Store};
 use quorate_core::types::{Index, MemberId, Term};
 use quorate_proto::{decode, etcdserverpb as pb};
 
 use super::ledger::Ledger;
-use super::members::{History, Members};
+use super::members::{Members, MembershipHistory};
 use super::state::{check_content, check_revisions, is_row_of, row_difference, show_row};
 use super::{Facts, Violation, auth, configuration, show};
+pub use crate::compat::check_snapshot::*;
 use crate::model::Change;
 
 /// What is remembered of images, and to judge them by.
 #[derive(Debug, Default)]
-pub struct Images {
+pub struct CheckpointChecker {
     /// What the first image at each index held, beside the keys.
-    first: BTreeMap<u64, Contents>,
+    first_by_index: BTreeMap<u64, Contents>,
     /// What the log says of versions and names, with the index of each entry.
-    told: Vec<(u64, Told)>,
+    updates: Vec<(u64, MetadataUpdate)>,
     /// How far the log was read for it.
-    read: u64,
+    catch_up: u64,
 }
 
 /// What an entry says that no model knows.
 #[derive(Clone, Debug)]
-enum Told {
+enum MetadataUpdate {
     Version(String),
     /// Name and client URLs of a member.
     Attributes(MemberId, (String, Vec<String>)),
 }
 
-impl Images {
+impl CheckpointChecker {
     /// A member has written this image at an index, or was sent it.
     pub fn check(
         &mut self,
         facts: &mut Facts,
-        (ledger, history): (&Ledger, &History),
+        (ledger, history): (&Ledger, &MembershipHistory),
         member: MemberId,
         index: u64,
-        image: Bytes,
+        checkpoint_bytes: Bytes,
     ) -> Result<(), Violation> {
-        let wrong = |what: String| {
+        let unreadable = |reason: String| {
             let detail = format!(
-                "{} has an unreadable checkpoint at index {index}: {what}",
+                "{} has an unreadable checkpoint at index {index}: {reason}",
                 show::member(member)
             );
             Violation::new("snapshot.content", detail)
         };
-        let (contents, rows) = load(image).map_err(|error| wrong(error.to_string()))?;
+        let (contents, rows) =
+            load(checkpoint_bytes).map_err(|error| unreadable(error.to_string()))?;
         let (scheduled, finished) = (contents.scheduled_compact, contents.finished_compact);
-        let read = rows.iter().cloned().map(Ok::<_, Infallible>);
-        let restored = Store::restore(read, scheduled, finished);
-        let (store, _) = restored.map_err(|error| wrong(error.to_string()))?;
+        let row_results = rows.iter().cloned().map(Ok::<_, Infallible>);
+        let restored = Store::restore(row_results, scheduled, finished);
+        let (store, _) = restored.map_err(|error| unreadable(error.to_string()))?;
         let view = store.view();
         check_revisions(facts, ledger, member, index, &view)
             .and_then(|()| check_content(facts, ledger, member, &view))
-            .map_err(|it| it.means("restoring a checkpoint gives the wrong state"))?;
+            .map_err(|it| it.with_summary("restoring a checkpoint gives the wrong state"))?;
         self.check_written(facts, (ledger, history), member, index, (contents, rows))
     }
 
@@ -70,7 +72,7 @@ impl Images {
     pub(crate) fn check_written(
         &mut self,
         facts: &mut Facts,
-        (ledger, history): (&Ledger, &History),
+        (ledger, history): (&Ledger, &MembershipHistory),
         member: MemberId,
         index: u64,
         (contents, rows): (Contents, Vec<Row>),
@@ -80,12 +82,12 @@ impl Images {
         let term = ledger
             .get(index)
             .map_or(0, |committed| committed.entry.term);
-        let place = (contents.consistent_index, contents.term);
+        let recorded = (contents.consistent_index, contents.term);
         facts.expect(
             "snapshot.content",
-            place == (Index(index), Term(term)),
+            recorded == (Index(index), Term(term)),
             || {
-                let how = match place.0.0.cmp(&index) {
+                let how = match recorded.0.0.cmp(&index) {
                     Ordering::Less => "an earlier index",
                     Ordering::Equal => "a different term",
                     Ordering::Greater => "a later index",
@@ -94,8 +96,8 @@ impl Images {
                     "{} recorded {how} in a checkpoint than its data has: the data is at index \
                      {index} (term {term}), but the checkpoint says index {} (term {})",
                     show::member(member),
-                    place.0.0,
-                    place.1.0
+                    recorded.0.0,
+                    recorded.1.0
                 )
             },
         )?;
@@ -117,13 +119,13 @@ impl Images {
                 show::member(member)
             )
         })?;
-        self.read(ledger);
-        self.check_told(facts, member, index, &contents)?;
-        self.check_alike(facts, member, index, contents)
+        self.catch_up(ledger);
+        self.check_metadata(facts, member, index, &contents)?;
+        self.check_same_on_all_members(facts, member, index, contents)
     }
 
     /// What no model knows (versions, alarms, users, what members say of themselves) is the same on all members.
-    fn check_alike(
+    fn check_same_on_all_members(
         &mut self,
         facts: &mut Facts,
         member: MemberId,
@@ -134,7 +136,10 @@ impl Images {
             finished_compact: None, // Each member compacts at its own pace.
             ..contents
         };
-        let first = self.first.entry(index).or_insert_with(|| contents.clone());
+        let first = self
+            .first_by_index
+            .entry(index)
+            .or_insert_with(|| contents.clone());
         facts.expect("snapshot.content", *first == contents, || {
             format!(
                 "{} has different metadata than an earlier checkpoint at the same index {index}: \
@@ -146,28 +151,29 @@ impl Images {
     }
 
     /// Reads what the log has committed since the last time.
-    fn read(&mut self, ledger: &Ledger) {
-        while let Some(committed) = ledger.get(self.read + 1) {
-            self.read += 1;
+    fn catch_up(&mut self, ledger: &Ledger) {
+        while let Some(committed) = ledger.get(self.catch_up + 1) {
+            self.catch_up += 1;
             if committed.applied.is_none() {
                 continue;
             }
             let request = decode::<pb::InternalRaftRequest>(committed.entry.payload());
             let request = request.expect("entries are requests");
             let version = request.cluster_version_set;
-            let version = version.map(|set| Told::Version(set.ver));
+            let version = version.map(|set| MetadataUpdate::Version(set.ver));
             let attributes = request.cluster_member_attr_set.map(|set| {
-                let said = set.member_attributes.unwrap_or_default();
-                Told::Attributes(MemberId(set.member_id), (said.name, said.client_urls))
+                let value = set.member_attributes.unwrap_or_default();
+                MetadataUpdate::Attributes(MemberId(set.member_id), (value.name, value.client_urls))
             });
-            let told = version.into_iter().chain(attributes);
-            self.told.extend(told.map(|told| (self.read, told)));
+            let updates = version.into_iter().chain(attributes);
+            self.updates
+                .extend(updates.map(|updates| (self.catch_up, updates)));
         }
     }
 
     /// The cluster's version, and what members have said of themselves, are what the log said last. No image is made while
     /// a compaction is under way.
-    fn check_told(
+    fn check_metadata(
         &self,
         facts: &mut Facts,
         member: MemberId,
@@ -175,10 +181,10 @@ impl Images {
         contents: &Contents,
     ) -> Result<(), Violation> {
         let (mut version, mut names) = (None, BTreeMap::new());
-        for (_, told) in self.told.iter().take_while(|(at, _)| *at <= index) {
-            match told {
-                Told::Version(said) => version = Some(said),
-                Told::Attributes(member, said) => _ = names.insert(*member, said),
+        for (_, update) in self.updates.iter().take_while(|(at, _)| *at <= index) {
+            match update {
+                MetadataUpdate::Version(value) => version = Some(value),
+                MetadataUpdate::Attributes(member, value) => _ = names.insert(*member, value),
             }
         }
         facts.expect(
@@ -202,11 +208,11 @@ impl Images {
             },
         )?;
         // Founders know each other's names from the beginning.
-        let mut others = contents.members.iter().filter(|it| {
-            let said = names.get(&it.id);
-            said.is_some_and(|(name, urls)| (name, urls) != (&it.name, &it.client_urls))
+        let mut mismatches = contents.members.iter().filter(|it| {
+            let value = names.get(&it.id);
+            value.is_some_and(|(name, urls)| (name, urls) != (&it.name, &it.client_urls))
         });
-        let wrong = others.next();
+        let wrong = mismatches.next();
         facts.expect("snapshot.content", wrong.is_none(), || {
             let wrong = wrong.expect("only a wrong record fails the check");
             let (name, urls) = names[&wrong.id];
@@ -224,8 +230,8 @@ impl Images {
 }
 
 /// All of an image.
-pub(crate) fn load(image: Bytes) -> Result<(Contents, Vec<Row>), ImageError> {
-    let Loaded { contents, rows } = checkpoint::load(image)?;
+pub(crate) fn load(checkpoint_bytes: Bytes) -> Result<(Contents, Vec<Row>), DatabaseError> {
+    let Loaded { contents, rows } = checkpoint::load(checkpoint_bytes)?;
     Ok((contents, rows.collect::<Result<_, _>>()?))
 }
 
@@ -269,7 +275,7 @@ fn check_rows(
 
 fn check_members(
     facts: &mut Facts,
-    history: &History,
+    history: &MembershipHistory,
     member: MemberId,
     index: u64,
     contents: &Contents,

@@ -15,7 +15,7 @@ use crate::random::{Purpose, Stream};
 const A: MemberId = MemberId(1);
 
 /// A log with a lease and a key on it, and the store that it makes.
-fn beginning() -> (Ledger, Store) {
+fn ledger_and_store() -> (Ledger, Store) {
     let mut ledger = Ledger::new(Model::new(1));
     let grant = pb::InternalRaftRequest {
         lease_grant: Some(pb::LeaseGrantRequest { id: 7, ttl: 9 }),
@@ -59,7 +59,7 @@ fn contents() -> Contents {
     }
 }
 
-fn image(contents: &Contents, store: &Store) -> Bytes {
+fn encode_checkpoint(contents: &Contents, store: &Store) -> Bytes {
     let mut disk = SimDisk::new(Stream::new(1, Purpose::Disk, 1), DiskFaults::default());
     disk.make_directory("member").unwrap();
     let job = Job::new(contents.clone(), &store.view());
@@ -67,23 +67,27 @@ fn image(contents: &Contents, store: &Store) -> Bytes {
     disk.open(DATABASE).unwrap().read().unwrap()
 }
 
-fn check(images: &mut Images, index: u64, contents: &Contents) -> Result<(), Violation> {
-    let (ledger, store) = beginning();
-    let history = History::new(&[A]);
-    let image = image(contents, &store);
-    let known = (&ledger, &history);
-    images.check(&mut Facts::new(), known, A, index, image)
+fn check(
+    checker: &mut CheckpointChecker,
+    index: u64,
+    contents: &Contents,
+) -> Result<(), Violation> {
+    let (ledger, store) = ledger_and_store();
+    let history = MembershipHistory::new(&[A]);
+    let encoded = encode_checkpoint(contents, &store);
+    let ground_truth = (&ledger, &history);
+    checker.check(&mut Facts::new(), ground_truth, A, index, encoded)
 }
 
 #[test]
-fn an_image_of_what_the_log_makes_is_accepted() {
-    check(&mut Images::default(), 2, &contents()).unwrap();
+fn accepts_checkpoint_that_matches_the_log() {
+    check(&mut CheckpointChecker::default(), 2, &contents()).unwrap();
 }
 
 #[test]
-fn an_image_of_another_index_or_with_other_content_is_seen() {
+fn detects_wrong_index_or_contents() {
     let property = |index, contents: Contents| {
-        let checked = check(&mut Images::default(), index, &contents);
+        let checked = check(&mut CheckpointChecker::default(), index, &contents);
         checked.unwrap_err().property
     };
     assert_eq!(property(1, contents()), "state.revision");
@@ -102,40 +106,41 @@ fn an_image_of_another_index_or_with_other_content_is_seen() {
         ..contents()
     };
     assert_eq!(property(2, without_members), "raft.members");
-    let counts_by_others = Contents {
+    let wrong_conf_state = Contents {
         conf_state: ConfState::simple(vec![1, 2], vec![]),
         ..contents()
     };
-    assert_eq!(property(2, counts_by_others), "raft.conf-state");
+    assert_eq!(property(2, wrong_conf_state), "raft.conf-state");
 }
 
 #[test]
-fn a_damaged_image_is_seen() {
-    let (ledger, store) = beginning();
-    let mut bytes = image(&contents(), &store).to_vec();
+fn detects_damaged_checkpoint() {
+    let (ledger, store) = ledger_and_store();
+    let mut bytes = encode_checkpoint(&contents(), &store).to_vec();
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
-    let known = (&ledger, &History::new(&[A]));
-    let checked = Images::default().check(&mut Facts::new(), known, A, 2, bytes.into());
+    let ground_truth = (&ledger, &MembershipHistory::new(&[A]));
+    let checked =
+        CheckpointChecker::default().check(&mut Facts::new(), ground_truth, A, 2, bytes.into());
     assert_eq!(checked.unwrap_err().property, "snapshot.content");
 }
 
 #[test]
-fn two_images_of_one_index_that_differ_are_seen() {
-    let mut images = Images::default();
-    check(&mut images, 2, &contents()).unwrap();
-    check(&mut images, 2, &contents()).unwrap();
+fn detects_differing_checkpoints_at_one_index() {
+    let mut checker = CheckpointChecker::default();
+    check(&mut checker, 2, &contents()).unwrap();
+    check(&mut checker, 2, &contents()).unwrap();
     let another = Contents {
         cluster_version: Some("3.7.0".to_owned()),
         ..contents()
     };
-    let checked = check(&mut images, 2, &another);
+    let checked = check(&mut checker, 2, &another);
     assert_eq!(checked.unwrap_err().property, "snapshot.content");
 }
 
 #[test]
-fn what_the_log_says_of_the_cluster_is_in_an_image() {
-    let (mut ledger, store) = beginning();
+fn detects_wrong_cluster_version_or_member_attributes() {
+    let (mut ledger, store) = ledger_and_store();
     let version = membershippb::ClusterVersionSetRequest {
         ver: "3.7.0".to_owned(),
     };
@@ -152,7 +157,7 @@ fn what_the_log_says_of_the_cluster_is_in_an_image() {
         ..Default::default()
     };
     ledger.push(Entry::normal(3, 3, request.encode_to_vec().into()));
-    let history = History::new(&[A]);
+    let history = MembershipHistory::new(&[A]);
     let check = |change: fn(&mut Contents)| {
         let mut contents = Contents {
             consistent_index: Index(3),
@@ -162,16 +167,16 @@ fn what_the_log_says_of_the_cluster_is_in_an_image() {
         contents.members[0].name = "m1".to_owned();
         contents.members[0].client_urls = vec!["http://m1".to_owned()];
         change(&mut contents);
-        let (image, known) = (image(&contents, &store), (&ledger, &history));
-        let images = &mut Images::default();
-        images
-            .check(&mut Facts::new(), known, A, 3, image)
+        let (encoded, ground_truth) = (encode_checkpoint(&contents, &store), (&ledger, &history));
+        let checker = &mut CheckpointChecker::default();
+        checker
+            .check(&mut Facts::new(), ground_truth, A, 3, encoded)
             .map_err(|it| it.property)
     };
     assert_eq!(check(|_| {}), Ok(()));
-    let seen = Err("snapshot.content");
-    assert_eq!(check(|it| it.cluster_version = None), seen);
-    assert_eq!(check(|it| it.members[0].name.clear()), seen);
+    let detected = Err("snapshot.content");
+    assert_eq!(check(|it| it.cluster_version = None), detected);
+    assert_eq!(check(|it| it.members[0].name.clear()), detected);
 }
 
 /// The key `k` is put twice and deleted, and `l` put, in the entries 1 to 4; then the store is compacted to a revision.
@@ -214,20 +219,20 @@ fn compacted_to(revision: i64) -> (Ledger, Vec<Row>) {
         .compact(quorate_core::types::Revision(revision))
         .unwrap();
     while !store.compact_step(usize::MAX) {}
-    let loaded = checkpoint::load(image(&contents(), &store)).unwrap();
+    let loaded = checkpoint::load(encode_checkpoint(&contents(), &store)).unwrap();
     (ledger, loaded.rows.map(Result::unwrap).collect())
 }
 
 #[test]
-fn a_row_too_many_and_one_too_few_are_seen() {
+fn detects_extra_and_missing_rows() {
     // Revisions are 2 to 5, the deletion is 4.
-    for (compacted, left) in [(2, 4), (3, 3), (4, 2), (5, 1)] {
+    for (compacted, remaining) in [(2, 4), (3, 3), (4, 2), (5, 1)] {
         let (ledger, rows) = compacted_to(compacted);
-        assert_eq!(rows.len(), left, "compacted to {compacted}");
+        assert_eq!(rows.len(), remaining, "compacted to {compacted}");
         let check = |rows: &[Row]| check_rows(&mut Facts::new(), &ledger, A, 5, rows);
         check(&rows).unwrap();
-        assert!(check(&rows[1..]).is_err() && check(&rows[..left - 1]).is_err());
-        let twice = [rows.clone(), rows[left - 1..].to_vec()].concat();
+        assert!(check(&rows[1..]).is_err() && check(&rows[..remaining - 1]).is_err());
+        let twice = [rows.clone(), rows[remaining - 1..].to_vec()].concat();
         assert!(check(&twice).is_err());
         let mut other = rows.clone();
         other[0].sub += 1;

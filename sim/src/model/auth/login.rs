@@ -9,32 +9,32 @@ use quorate_proto::authpb::Permission;
 use quorate_proto::authpb::permission::Type;
 use quorate_proto::etcdserverpb as pb;
 
-use super::{Applied, Auth, Permitted, ROOT, User, add_new};
+use super::{Applied, Auth, Permitted, ROOT, User, insert_new};
 
 impl Auth {
     /// What changes nothing.
-    pub(super) fn answer(
+    pub(super) fn apply_query(
         &self,
         index: u64,
         request: &pb::InternalRaftRequest,
-        head: pb::ResponseHeader,
+        response_header: pb::ResponseHeader,
     ) -> Option<Applied> {
-        let header = Some(head);
-        if let Some(authenticate) = &request.authenticate {
-            let token = self.log_in(authenticate).map(|()| {
+        let header = Some(response_header);
+        if let Some(auth_request) = &request.authenticate {
+            let token = self.authenticate(auth_request).map(|()| {
                 // The entry before tells from when on a member knows it.
-                format!("{}.{}", authenticate.simple_token, index - 1)
+                format!("{}.{}", auth_request.simple_token, index - 1)
             });
-            let answer = |token| pb::AuthenticateResponse { header, token };
-            return Some(token.map(answer).map(Response::Authenticate));
+            let to_response = |token| pb::AuthenticateResponse { header, token };
+            return Some(token.map(to_response).map(Response::Authenticate));
         }
         if let Some(get) = &request.auth_user_get {
             let user = self.users.get(&get.name).ok_or(RequestError::UserNotFound);
-            let answer = |user: &User| pb::AuthUserGetResponse {
+            let to_response = |user: &User| pb::AuthUserGetResponse {
                 header,
                 roles: user.roles.iter().cloned().collect(),
             };
-            return Some(user.map(answer).map(Response::UserGet));
+            return Some(user.map(to_response).map(Response::UserGet));
         }
         if let Some(get) = &request.auth_role_get {
             let role = self.roles.get(&get.role).ok_or(RequestError::RoleNotFound);
@@ -43,14 +43,14 @@ impl Auth {
                 key: Bytes::new(),
                 range_end: Bytes::from_static(b"\0"),
             };
-            let answer = |granted: &Vec<Permission>| pb::AuthRoleGetResponse {
+            let to_response = |granted: &Vec<Permission>| pb::AuthRoleGetResponse {
                 header,
                 perm: match get.role == ROOT {
                     true => vec![everything],
                     false => granted.clone(),
                 },
             };
-            return Some(role.map(answer).map(Response::RoleGet));
+            return Some(role.map(to_response).map(Response::RoleGet));
         }
         Some(Ok(if request.auth_status.is_some() {
             Response::AuthStatus(pb::AuthStatusResponse {
@@ -70,29 +70,29 @@ impl Auth {
     }
 
     /// The password was looked at before.
-    fn log_in(&self, request: &pb::InternalAuthenticateRequest) -> Permitted {
+    fn authenticate(&self, request: &pb::InternalAuthenticateRequest) -> Permitted {
         if !self.enabled {
             return Err(RequestError::AuthNotEnabled);
         }
         let user = self.users.get(&request.name);
-        let may = user.is_some_and(|user| !user.is_without_password);
-        may.then_some(()).ok_or(RequestError::AuthFailed)
+        let is_allowed = user.is_some_and(|user| !user.no_password);
+        is_allowed.then_some(()).ok_or(RequestError::AuthFailed)
     }
 
     pub(super) fn add_user(&mut self, add: &pb::AuthUserAddRequest) -> Result<bool, RequestError> {
-        let is_without_password = add.options.is_some_and(|options| options.no_password);
-        let known = self.users.contains_key(&add.name);
-        let password = match is_without_password || known || add.name.is_empty() {
+        let no_password = add.options.is_some_and(|options| options.no_password);
+        let exists = self.users.contains_key(&add.name);
+        let password = match no_password || exists || add.name.is_empty() {
             true => Bytes::new(),
-            false => read_password(&add.hashed_password)?,
+            false => decode_password(&add.hashed_password)?,
         };
         let errors = (RequestError::UserEmpty, RequestError::UserAlreadyExist);
         let user = User {
             roles: BTreeSet::new(),
             password,
-            is_without_password,
+            no_password,
         };
-        add_new(&mut self.users, &add.name, user, errors)
+        insert_new(&mut self.users, &add.name, user, errors)
     }
 
     /// A user without a password does not get one.
@@ -102,8 +102,8 @@ impl Auth {
     ) -> Result<bool, RequestError> {
         let user = self.users.get_mut(&change.name);
         let user = user.ok_or(RequestError::UserNotFound)?;
-        if !user.is_without_password {
-            user.password = read_password(&change.hashed_password)?;
+        if !user.no_password {
+            user.password = decode_password(&change.hashed_password)?;
         }
         Ok(true)
     }
@@ -116,12 +116,12 @@ pub fn unreadable_password() -> RequestError {
 }
 
 /// The bytes that a text in base64 stands for, which may have line breaks.
-fn read_password(text: &str) -> Result<Bytes, RequestError> {
-    const LETTERS: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let letters = text.bytes().filter(|letter| !b"\r\n=".contains(letter));
+fn decode_password(text: &str) -> Result<Bytes, RequestError> {
+    const ALPHABET: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+    let symbols = text.bytes().filter(|symbol| !b"\r\n=".contains(symbol));
     let (mut bytes, mut rest, mut bits) = (Vec::new(), 0_u32, 0);
-    for letter in letters {
-        let value = LETTERS.iter().position(|known| *known == letter);
+    for symbol in symbols {
+        let value = ALPHABET.iter().position(|known| *known == symbol);
         let value = value.ok_or_else(unreadable_password)?;
         (rest, bits) = (rest << 6 | value as u32, bits + 6);
         if bits >= 8 {
@@ -138,9 +138,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn passwords_are_read_over_line_breaks() {
-        assert_eq!(read_password("b2xk\r\nZXI="), Ok("older".into()));
-        assert_eq!(read_password(""), Ok(Bytes::new()));
-        assert_eq!(read_password("?"), Err(unreadable_password()));
+    fn password_decoding_ignores_line_breaks() {
+        assert_eq!(decode_password("b2xk\r\nZXI="), Ok("older".into()));
+        assert_eq!(decode_password(""), Ok(Bytes::new()));
+        assert_eq!(decode_password("?"), Err(unreadable_password()));
     }
 }

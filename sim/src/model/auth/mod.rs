@@ -40,12 +40,12 @@ struct User {
     /// As it was hashed.
     password: Bytes,
     /// Whether it has none, and logs in with a certificate.
-    is_without_password: bool,
+    no_password: bool,
 }
 
 /// The user that asks, and the auth revision at which its credentials were looked at.
 #[derive(Clone, Copy, Debug)]
-pub struct Who<'a> {
+pub struct AuthCaller<'a> {
     /// The user; empty for none.
     pub user: &'a str,
     /// The revision; 0 for no user.
@@ -69,17 +69,23 @@ impl Default for Auth {
 
 impl Auth {
     /// Whether a user may read or write the keys of a range, or a key if there is no end.
-    pub fn permits(&self, who: Who<'_>, key: &[u8], end: &[u8], writes: bool) -> Permitted {
+    pub fn permits(
+        &self,
+        caller: AuthCaller<'_>,
+        key: &[u8],
+        end: &[u8],
+        writes: bool,
+    ) -> Permitted {
         if !self.enabled {
             return Ok(());
         }
-        if who.revision == 0 {
+        if caller.revision == 0 {
             return Err(RequestError::UserEmpty);
         }
-        if who.revision < self.revision {
+        if caller.revision < self.revision {
             return Err(RequestError::AuthOldRevision);
         }
-        let user = self.users.get(who.user);
+        let user = self.users.get(caller.user);
         let roles = &user.ok_or(RequestError::PermissionDenied)?.roles;
         if roles.contains(ROOT) || self.covers(roles, key, end, writes) {
             return Ok(());
@@ -98,15 +104,15 @@ impl Auth {
             .filter_map(|role| self.roles.get(role))
             .flatten()
             .filter(allows)
-            .map(|permission| (&permission.key[..], after(permission)))
+            .map(|permission| (&permission.key[..], permission_end(permission)))
             .collect();
-        let mut at = key.to_vec();
+        let mut cursor = key.to_vec();
         loop {
-            let here = granted
-                .iter()
-                .filter(|(begin, end)| !begin.is_empty() && *begin <= &at[..] && reaches(end, &at));
+            let covering = granted.iter().filter(|(begin, end)| {
+                !begin.is_empty() && *begin <= &cursor[..] && is_before_end(end, &cursor)
+            });
             // Without an end is further than any.
-            let Some((_, furthest)) = here.max_by_key(|(_, end)| (end.is_none(), end.clone()))
+            let Some((_, furthest)) = covering.max_by_key(|(_, end)| (end.is_none(), end.clone()))
             else {
                 return false;
             };
@@ -117,19 +123,19 @@ impl Auth {
             if end != b"\0" && (end.is_empty() || end <= &furthest[..]) {
                 return true;
             }
-            at.clone_from(furthest);
+            cursor.clone_from(furthest);
         }
     }
 
     /// Whether a user may change users and roles.
-    fn permits_admin(&self, who: Who<'_>) -> Permitted {
+    fn permits_admin(&self, caller: AuthCaller<'_>) -> Permitted {
         if !self.enabled {
             return Ok(());
         }
-        if who.user.is_empty() {
+        if caller.user.is_empty() {
             return Err(RequestError::UserEmpty);
         }
-        let user = self.users.get(who.user);
+        let user = self.users.get(caller.user);
         let user = user.ok_or(RequestError::UserNotFound)?;
         match user.roles.contains(ROOT) {
             true => Ok(()),
@@ -143,42 +149,47 @@ impl Auth {
             return Ok(());
         }
         let header = request.header.as_ref();
-        let who = Who {
+        let caller = AuthCaller {
             user: header.map_or("", |header| &header.username),
             revision: header.map_or(0, |header| header.auth_revision),
         };
-        if is_administration(request) {
-            return self.permits_admin(who);
+        if requires_admin(request) {
+            return self.permits_admin(caller);
         }
         if let Some(put) = &request.put {
-            return self.check_put(who, put, leases);
+            return self.check_put(caller, put, leases);
         }
         if let Some(delete) = &request.delete_range {
-            self.permits(who, &delete.key, &delete.range_end, true)?;
-            return self.check_previous(who, delete);
+            self.permits(caller, &delete.key, &delete.range_end, true)?;
+            return self.check_prev_kv(caller, delete);
         }
         if let Some(txn) = &request.txn {
-            return self.check_txn(who, txn, leases);
+            return self.check_txn(caller, txn, leases);
         }
         if let Some(revoke) = &request.lease_revoke {
-            return self.check_lease(who, revoke.id, leases, true);
+            return self.check_lease(caller, revoke.id, leases, true);
         }
-        let has = |role: &String| {
-            let user = self.users.get(who.user);
+        let has_role = |role: &String| {
+            let user = self.users.get(caller.user);
             user.is_some_and(|user| user.roles.contains(role))
         };
         match (&request.auth_user_get, &request.auth_role_get) {
-            (Some(get), _) if get.name != who.user => self.permits_admin(who),
-            (_, Some(get)) if !has(&get.role) => self.permits_admin(who),
+            (Some(get), _) if get.name != caller.user => self.permits_admin(caller),
+            (_, Some(get)) if !has_role(&get.role) => self.permits_admin(caller),
             _ => Ok(()),
         }
     }
 
-    fn check_put(&self, who: Who<'_>, put: &pb::PutRequest, leases: &Leases) -> Permitted {
-        self.permits(who, &put.key, b"", true)?;
-        self.check_lease(who, put.lease, leases, true)?;
+    fn check_put(
+        &self,
+        caller: AuthCaller<'_>,
+        put: &pb::PutRequest,
+        leases: &Leases,
+    ) -> Permitted {
+        self.permits(caller, &put.key, b"", true)?;
+        self.check_lease(caller, put.lease, leases, true)?;
         match put.prev_kv {
-            true => self.permits(who, &put.key, b"", false),
+            true => self.permits(caller, &put.key, b"", false),
             false => Ok(()),
         }
     }
@@ -186,49 +197,54 @@ impl Auth {
     /// To end a lease is to delete its keys.
     pub(super) fn check_lease(
         &self,
-        who: Who<'_>,
+        caller: AuthCaller<'_>,
         lease: i64,
         leases: &Leases,
         writes: bool,
     ) -> Permitted {
-        if self.permits_admin(who).is_ok() {
+        if self.permits_admin(caller).is_ok() {
             return Ok(());
         }
         let mut keys = leases.get(&lease).into_iter().flatten();
-        keys.try_for_each(|key| self.permits(who, key, b"", writes))
+        keys.try_for_each(|key| self.permits(caller, key, b"", writes))
     }
 
-    fn check_previous(&self, who: Who<'_>, delete: &pb::DeleteRangeRequest) -> Permitted {
+    fn check_prev_kv(&self, caller: AuthCaller<'_>, delete: &pb::DeleteRangeRequest) -> Permitted {
         match delete.prev_kv {
-            true => self.permits(who, &delete.key, &delete.range_end, false),
+            true => self.permits(caller, &delete.key, &delete.range_end, false),
             false => Ok(()),
         }
     }
 
-    fn check_txn(&self, who: Who<'_>, txn: &pb::TxnRequest, leases: &Leases) -> Permitted {
+    fn check_txn(
+        &self,
+        caller: AuthCaller<'_>,
+        txn: &pb::TxnRequest,
+        leases: &Leases,
+    ) -> Permitted {
         for compare in &txn.compare {
-            self.permits(who, &compare.key, &compare.range_end, false)?;
+            self.permits(caller, &compare.key, &compare.range_end, false)?;
         }
         let operations = txn.success.iter().chain(&txn.failure);
         for operation in operations.filter_map(|it| it.request.as_ref()) {
             match operation {
                 Request::RequestRange(range) => {
-                    self.permits(who, &range.key, &range.range_end, false)?;
+                    self.permits(caller, &range.key, &range.range_end, false)?;
                 }
-                Request::RequestPut(put) => self.check_put(who, put, leases)?,
+                Request::RequestPut(put) => self.check_put(caller, put, leases)?,
                 Request::RequestDeleteRange(delete) => {
-                    self.check_previous(who, delete)?;
-                    self.permits(who, &delete.key, &delete.range_end, true)?;
+                    self.check_prev_kv(caller, delete)?;
+                    self.permits(caller, &delete.key, &delete.range_end, true)?;
                 }
-                Request::RequestTxn(txn) => self.check_txn(who, txn, leases)?,
+                Request::RequestTxn(txn) => self.check_txn(caller, txn, leases)?,
             }
         }
         Ok(())
     }
 
     /// Whether a request is one about users, roles or the switch.
-    pub fn concerns(request: &pb::InternalRaftRequest) -> bool {
-        is_administration(request)
+    pub fn is_auth_request(request: &pb::InternalRaftRequest) -> bool {
+        requires_admin(request)
             || request.auth_user_get.is_some()
             || request.auth_role_get.is_some()
             || request.auth_status.is_some()
@@ -242,18 +258,21 @@ impl Auth {
         request: &pb::InternalRaftRequest,
         revision: i64,
     ) -> Option<Applied> {
-        let head = header(revision);
-        if let Some(answered) = self.answer(index, request, head) {
-            return Some(answered);
+        let response_header = header(revision);
+        if let Some(response) = self.apply_query(index, request, response_header) {
+            return Some(response);
         }
         if request.auth_enable.is_some() {
-            return Some(self.enable().map(|()| Response::AuthChanged(head)));
+            return Some(
+                self.enable()
+                    .map(|()| Response::AuthChanged(response_header)),
+            );
         }
-        let changed = self.change(request)?;
+        let changed = self.apply_change(request)?;
         if changed == Ok(true) {
             self.revision += 1;
         }
-        Some(changed.map(|_| Response::AuthChanged(head)))
+        Some(changed.map(|_| Response::AuthChanged(response_header)))
     }
 
     fn enable(&mut self) -> Permitted {
@@ -268,7 +287,10 @@ impl Auth {
     }
 
     /// Whether anything has changed.
-    fn change(&mut self, request: &pb::InternalRaftRequest) -> Option<Result<bool, RequestError>> {
+    fn apply_change(
+        &mut self,
+        request: &pb::InternalRaftRequest,
+    ) -> Option<Result<bool, RequestError>> {
         if request.auth_disable.is_some() {
             return Some(Ok(std::mem::take(&mut self.enabled)));
         }
@@ -279,7 +301,7 @@ impl Auth {
             return Some(self.change_password(change));
         }
         if let Some(add) = &request.auth_role_add {
-            return Some(add_new(
+            return Some(insert_new(
                 &mut self.roles,
                 &add.name,
                 Vec::new(),
@@ -309,8 +331,8 @@ impl Auth {
         if self.enabled && name == ROOT {
             return Err(RequestError::InvalidAuthMgmt);
         }
-        let gone = self.users.remove(name);
-        gone.map(|_| true).ok_or(RequestError::UserNotFound)
+        let removed = self.users.remove(name);
+        removed.map(|_| true).ok_or(RequestError::UserNotFound)
     }
 
     fn delete_role(&mut self, name: &str) -> Result<bool, RequestError> {
@@ -349,22 +371,22 @@ impl Auth {
         &mut self,
         grant: &pb::AuthRoleGrantPermissionRequest,
     ) -> Result<bool, RequestError> {
-        let wanted = grant.perm.clone();
-        let wanted = wanted.ok_or(RequestError::PermissionNotGiven)?;
-        let is_range = wanted.range_end.is_empty()
-            || &wanted.range_end[..] == b"\0"
-            || wanted.key < wanted.range_end;
-        if wanted.key.is_empty() || !is_range {
+        let permission = grant.perm.clone();
+        let permission = permission.ok_or(RequestError::PermissionNotGiven)?;
+        let is_range = permission.range_end.is_empty()
+            || &permission.range_end[..] == b"\0"
+            || permission.key < permission.range_end;
+        if permission.key.is_empty() || !is_range {
             return Err(RequestError::InvalidAuthMgmt);
         }
-        let known = self.roles.get_mut(&grant.name);
-        let known = known.ok_or(RequestError::RoleNotFound)?;
-        let first = known.iter_mut().find(|it| it.key == wanted.key);
-        match first.filter(|it| it.range_end == wanted.range_end) {
-            Some(same) => same.perm_type = wanted.perm_type,
+        let permissions = self.roles.get_mut(&grant.name);
+        let permissions = permissions.ok_or(RequestError::RoleNotFound)?;
+        let first = permissions.iter_mut().find(|it| it.key == permission.key);
+        match first.filter(|it| it.range_end == permission.range_end) {
+            Some(same) => same.perm_type = permission.perm_type,
             None => {
-                known.push(wanted);
-                known.sort_by(|one, two| one.key.cmp(&two.key));
+                permissions.push(permission);
+                permissions.sort_by(|one, two| one.key.cmp(&two.key));
             }
         }
         Ok(true)
@@ -374,23 +396,23 @@ impl Auth {
         &mut self,
         revoke: &pb::AuthRoleRevokePermissionRequest,
     ) -> Result<bool, RequestError> {
-        let known = self.roles.get_mut(&revoke.role);
-        let known = known.ok_or(RequestError::RoleNotFound)?;
-        let before = known.len();
-        known.retain(|it| (&it.key, &it.range_end) != (&revoke.key, &revoke.range_end));
-        let had = known.len() < before;
+        let permissions = self.roles.get_mut(&revoke.role);
+        let permissions = permissions.ok_or(RequestError::RoleNotFound)?;
+        let before = permissions.len();
+        permissions.retain(|it| (&it.key, &it.range_end) != (&revoke.key, &revoke.range_end));
+        let had = permissions.len() < before;
         had.then_some(true)
             .ok_or(RequestError::PermissionNotGranted)
     }
 
     /// Whether an image holds these rules.
-    pub fn is_in(&self, contents: &AuthContents) -> bool {
+    pub fn matches_stored(&self, contents: &AuthContents) -> bool {
         let users = contents.users.iter().map(|user| {
             let name = String::from_utf8_lossy(&user.name).into_owned();
             let stored = User {
                 roles: user.roles.iter().cloned().collect(),
                 password: user.password.clone(),
-                is_without_password: user.options.is_some_and(|options| options.no_password),
+                no_password: user.options.is_some_and(|options| options.no_password),
             };
             (name, stored)
         });
@@ -409,7 +431,7 @@ impl Auth {
 }
 
 /// Where a permission ends; `None` is nowhere.
-fn after(permission: &Permission) -> Option<Vec<u8>> {
+fn permission_end(permission: &Permission) -> Option<Vec<u8>> {
     match &permission.range_end[..] {
         [] => Some([&permission.key[..], b"\0"].concat()),
         [0] => None,
@@ -417,12 +439,12 @@ fn after(permission: &Permission) -> Option<Vec<u8>> {
     }
 }
 
-fn reaches(end: &Option<Vec<u8>>, at: &[u8]) -> bool {
+fn is_before_end(end: &Option<Vec<u8>>, at: &[u8]) -> bool {
     end.as_ref().is_none_or(|end| at < &end[..])
 }
 
-fn add_new<T>(
-    known: &mut BTreeMap<String, T>,
+fn insert_new<T>(
+    map: &mut BTreeMap<String, T>,
     name: &str,
     new: T,
     (empty, exists): (RequestError, RequestError),
@@ -430,15 +452,15 @@ fn add_new<T>(
     if name.is_empty() {
         return Err(empty);
     }
-    if known.contains_key(name) {
+    if map.contains_key(name) {
         return Err(exists);
     }
-    known.insert(name.to_owned(), new);
+    map.insert(name.to_owned(), new);
     Ok(true)
 }
 
 /// Whether only users with the role root may do this.
-fn is_administration(request: &pb::InternalRaftRequest) -> bool {
+fn requires_admin(request: &pb::InternalRaftRequest) -> bool {
     request.auth_enable.is_some()
         || request.auth_disable.is_some()
         || request.auth_user_add.is_some()
@@ -467,7 +489,7 @@ mod tests {
     }
 
     #[test]
-    fn permissions_of_several_roles_join_where_they_touch() {
+    fn adjacent_permissions_from_several_roles_combine() {
         let one = vec![
             granted("a", "c", Type::Read),
             granted("c", "", Type::Readwrite),
@@ -486,7 +508,7 @@ mod tests {
             roles: BTreeMap::from([("one".to_owned(), one), ("two".to_owned(), two)]),
             ..Auth::default()
         };
-        let ann = Who {
+        let ann = AuthCaller {
             user: "ann",
             revision: 1,
         };
@@ -501,7 +523,7 @@ mod tests {
         assert_eq!(writes("c", ""), Ok(()));
         assert_eq!(writes("z", "\0"), Ok(()));
         assert_eq!(writes("a", ""), Err(RequestError::PermissionDenied));
-        let late = Who { revision: 0, ..ann };
+        let late = AuthCaller { revision: 0, ..ann };
         let denied = auth.permits(late, b"a", b"", false);
         assert_eq!(denied, Err(RequestError::UserEmpty));
     }

@@ -4,8 +4,8 @@ use quorate_core::boundary::Input;
 use quorate_core::types::MemberId;
 
 use super::super::{Event, World};
-use crate::network::Ill;
-use crate::plan::{Shape, Way};
+use crate::network::LinkFault;
+use crate::plan::{Direction, Shape};
 
 impl World {
     /// Cuts links, all in the name of one fault. `false` if there was nothing to cut.
@@ -14,22 +14,22 @@ impl World {
         number: usize,
         member: MemberId,
         shape: Shape,
-        way: Way,
+        direction: Direction,
     ) -> bool {
         let members = self.members();
-        let sides = self.draw_sides(number, member, shape);
+        let sides = self.assign_sides(number, member, shape);
         let mut has_cut = false;
         for (from, from_sides) in members.iter().zip(&sides) {
             for (to, to_sides) in members.iter().zip(&sides) {
-                let meet = from_sides & to_sides != 0;
+                let share_side = from_sides & to_sides != 0;
                 let is_out = from_sides & 1 != 0;
-                let is_cut = match way {
-                    Way::Both => true,
-                    Way::Out => is_out,
-                    Way::In => !is_out,
+                let is_cut = match direction {
+                    Direction::Both => true,
+                    Direction::Out => is_out,
+                    Direction::In => !is_out,
                 };
-                if from != to && !meet && is_cut {
-                    self.network.afflict(number, *from, *to, Ill::Cut);
+                if from != to && !share_side && is_cut {
+                    self.network.add_fault(number, *from, *to, LinkFault::Cut);
                     has_cut = true;
                 }
             }
@@ -42,7 +42,7 @@ impl World {
                 Shape::Bridge => "halves cut apart but for a bridge",
                 Shape::Shatter => "all cut apart",
             });
-            if way != Way::Both {
+            if direction != Direction::Both {
                 self.count("cut in one direction");
             }
         }
@@ -50,7 +50,7 @@ impl World {
     }
 
     /// On which sides each member is, as bits; members that share a side reach each other. The target is on side 0.
-    fn draw_sides(&mut self, number: usize, member: MemberId, shape: Shape) -> Vec<u64> {
+    fn assign_sides(&mut self, number: usize, member: MemberId, shape: Shape) -> Vec<u64> {
         let members = self.members();
         let stream = &mut self.faults[number].stream;
         match shape {
@@ -58,7 +58,7 @@ impl World {
                 let side = |other: &MemberId| if *other == member { 1 } else { 2 };
                 members.iter().map(side).collect()
             }
-            Shape::Shatter => (0..members.len()).map(|place| 1 << place).collect(),
+            Shape::Shatter => (0..members.len()).map(|position| 1 << position).collect(),
             Shape::Halves => {
                 let mut side = |other: &MemberId| {
                     if *other == member || stream.chance(500_000) {
@@ -73,20 +73,20 @@ impl World {
                 let mut others: Vec<_> = members.iter().filter(|it| **it != member).collect();
                 let mut inside = vec![member];
                 while (inside.len() as u64) < size && !others.is_empty() {
-                    let place = stream.below(others.len() as u64) as usize;
-                    inside.push(*others.swap_remove(place));
+                    let position = stream.below(others.len() as u64) as usize;
+                    inside.push(*others.swap_remove(position));
                 }
                 let side = |other: &MemberId| if inside.contains(other) { 1 } else { 2 };
                 members.iter().map(side).collect()
             }
             Shape::Bridge => {
-                let mut places = 0..;
+                let mut positions = 0..;
                 let mut side = |other: &MemberId| {
                     if *other == member {
                         3
-                    } else if places
+                    } else if positions
                         .next()
-                        .is_some_and(|place: u64| place.is_multiple_of(2))
+                        .is_some_and(|position: u64| position.is_multiple_of(2))
                     {
                         1
                     } else {
@@ -99,13 +99,18 @@ impl World {
     }
 
     /// Makes all links of a member ill, both ways. `false` if it has none.
-    pub(in super::super) fn afflict(&mut self, number: usize, member: MemberId, ill: Ill) -> bool {
+    pub(in super::super) fn degrade_links(
+        &mut self,
+        number: usize,
+        member: MemberId,
+        link_fault: LinkFault,
+    ) -> bool {
         let members = self.members();
         let others = members.into_iter().filter(|other| *other != member);
         let mut has_links = false;
         for other in others {
-            self.network.afflict(number, member, other, ill);
-            self.network.afflict(number, other, member, ill);
+            self.network.add_fault(number, member, other, link_fault);
+            self.network.add_fault(number, other, member, link_fault);
             has_links = true;
         }
         has_links
@@ -122,9 +127,9 @@ impl World {
         let mut lost = 0;
         for other in others {
             lost += self.network.reset(member, other);
-            for (one, to) in [(member, other), (other, member)] {
-                if self.machines[&one].process.is_some() {
-                    self.give(one, Input::Unreachable(to));
+            for (from, to) in [(member, other), (other, member)] {
+                if self.machines[&from].process.is_some() {
+                    self.push_input(from, Input::Unreachable(to));
                 }
             }
         }
@@ -132,15 +137,15 @@ impl World {
     }
 
     /// The links that a fault has made ill are well again.
-    pub(super) fn mend_links(&mut self, number: usize) {
+    pub(super) fn heal_links(&mut self, number: usize) {
         for delivery in self.network.end_fault(self.now_ns, number) {
-            self.at(delivery.at_ns, Event::Deliver(delivery));
+            self.schedule(delivery.at_ns, Event::Deliver(delivery));
         }
     }
 
     pub(in super::super) fn heal_network(&mut self) {
         for delivery in self.network.heal(self.now_ns) {
-            self.at(delivery.at_ns, Event::Deliver(delivery));
+            self.schedule(delivery.at_ns, Event::Deliver(delivery));
         }
     }
 }

@@ -4,19 +4,19 @@
 //! the cluster's life (messages lost in a cut, syncs that failed) is counted where it happens.
 
 mod links;
-mod when;
+mod triggers;
 
 use quorate_core::types::MemberId;
 
 use super::{Event, World};
 use crate::check::Violation;
-use crate::network::Ill;
-use crate::plan::{Kind, RotPlace, Target, Trigger};
+use crate::network::LinkFault;
+use crate::plan::{Kind, RotTarget, Target, Trigger};
 use crate::random::{Purpose, Stream};
 use crate::trace::line;
 
 /// How long until data are altered if there were none.
-const AGAIN_NS: u64 = 250_000_000;
+const CORRUPTION_RETRY_NS: u64 = 250_000_000;
 
 /// How a fault of the plan stands.
 pub(super) struct FaultState {
@@ -25,7 +25,7 @@ pub(super) struct FaultState {
     /// The members that it hit.
     pub(super) target: Option<MemberId>,
     /// The process that it hit, for what ends with that.
-    life: u64,
+    incarnation: u64,
     stage: FaultStage,
     /// How often it has taken a step.
     steps: u64,
@@ -33,9 +33,9 @@ pub(super) struct FaultState {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum FaultStage {
-    Waiting,
-    Going,
-    Over,
+    Pending,
+    Active,
+    Ended,
 }
 
 impl FaultState {
@@ -43,8 +43,8 @@ impl FaultState {
         Self {
             stream: Stream::new(seed, Purpose::Faults, number as u64 + 1),
             target: None,
-            life: 0,
-            stage: FaultStage::Waiting,
+            incarnation: 0,
+            stage: FaultStage::Pending,
             steps: 0,
         }
     }
@@ -52,11 +52,11 @@ impl FaultState {
 
 impl World {
     /// Whether faults strike: of those that change no member at least one has begun, and nothing heals yet.
-    pub(super) fn is_struck(&self) -> bool {
+    pub(super) fn has_injected_failure(&self) -> bool {
         let mut faults = self.faults.iter().zip(&self.options.plan);
-        self.is_safety()
+        self.is_injecting_faults()
             && faults.any(|(state, fault)| {
-                state.stage != FaultStage::Waiting && !fault.kind.row().changes_members
+                state.stage != FaultStage::Pending && !fault.kind.spec().changes_members
             })
     }
 
@@ -71,26 +71,26 @@ impl World {
             let from = &self.options.plan[number].from;
             let at_ns = from.latest_ns();
             if matches!(from, Trigger::When { .. }) {
-                self.awaited.push(number);
+                self.conditional_faults.push(number);
             }
-            self.at(at_ns, Event::FaultBegins(number));
+            self.schedule(at_ns, Event::FaultBegins(number));
         }
     }
 
-    fn draw_target(&mut self, number: usize) -> Option<MemberId> {
+    fn choose_target(&mut self, number: usize) -> Option<MemberId> {
         let leader = self.leader();
-        let everybody = self.members();
+        let members = self.members();
         let target = self.options.plan[number].target.clone();
-        let hit = match target {
+        let earlier_target = match target {
             Target::SameAs(other) | Target::NotSameAs(other) => self.faults[other].target,
             _ => None,
         };
         let stream = &mut self.faults[number].stream;
-        let mut others_than = |one: Option<MemberId>| {
-            let others: Vec<_> = everybody
+        let mut others_than = |excluded: Option<MemberId>| {
+            let others: Vec<_> = members
                 .iter()
                 .copied()
-                .filter(|member| Some(*member) != one)
+                .filter(|member| Some(*member) != excluded)
                 .collect();
             (!others.is_empty()).then(|| *stream.pick(&others))
         };
@@ -98,64 +98,67 @@ impl World {
             Target::Any => others_than(None),
             Target::Leader => leader.or_else(|| others_than(None)),
             Target::Follower => others_than(leader),
-            Target::Member(place) => {
+            Target::Member(member_number) => {
                 let mut machines = self.machines.iter();
                 machines
-                    .find(|(_, machine)| machine.number == place)
+                    .find(|(_, machine)| machine.number == member_number)
                     .map(|(member, _)| *member)
             }
-            Target::SameAs(_) => hit,
-            Target::NotSameAs(_) => others_than(hit),
+            Target::SameAs(_) => earlier_target,
+            Target::NotSameAs(_) => others_than(earlier_target),
         }
     }
 
     /// A fault's time has come.
     pub(super) fn begin_fault(&mut self, number: usize) -> Result<(), Violation> {
-        if !self.is_safety() || self.faults[number].stage != FaultStage::Waiting {
+        if !self.is_injecting_faults() || self.faults[number].stage != FaultStage::Pending {
             return Ok(());
         }
-        self.awaited.retain(|awaited| *awaited != number);
-        self.faults[number].stage = FaultStage::Over;
-        let Some(member) = self.draw_target(number) else {
+        self.conditional_faults.retain(|waiting| *waiting != number);
+        self.faults[number].stage = FaultStage::Ended;
+        let Some(member) = self.choose_target(number) else {
             return Ok(());
         };
         let kind = self.options.plan[number].kind.clone();
-        if self.machines[&member].process.is_none() && kind.row().needs_process {
+        if self.machines[&member].process.is_none() && kind.spec().needs_process {
             return Ok(()); // There is no member to hit.
         }
         let state = &mut self.faults[number];
         state.target = Some(member);
-        state.life = self.machines[&member].life;
-        self.note(kind.name(), member, number as u64);
+        state.incarnation = self.machines[&member].incarnation;
+        self.trace_member_event(kind.name(), member, number as u64);
         if !kind.is_momentary() {
-            self.faults[number].stage = FaultStage::Going;
+            self.faults[number].stage = FaultStage::Active;
             let until = &self.options.plan[number].until;
             let at_ns = self.now_ns + until.latest_ns();
             if matches!(until, Trigger::When { .. }) {
-                self.awaited.push(number);
+                self.conditional_faults.push(number);
             }
-            self.at(at_ns, Event::FaultEnds(number));
+            self.schedule(at_ns, Event::FaultEnds(number));
         }
-        if self.inflict(number, member, &kind)? {
+        if self.inject(number, member, &kind)? {
             self.count(kind.name());
         } else if matches!(kind, Kind::Alter(_)) {
             // There was no image yet, or nothing in it.
-            self.faults[number].stage = FaultStage::Waiting;
-            self.at(self.now_ns + AGAIN_NS, Event::FaultBegins(number));
+            self.faults[number].stage = FaultStage::Pending;
+            self.schedule(
+                self.now_ns + CORRUPTION_RETRY_NS,
+                Event::FaultBegins(number),
+            );
         }
         Ok(())
     }
 
     /// Does it. `false` if nothing came of it.
-    fn inflict(&mut self, number: usize, member: MemberId, kind: &Kind) -> Result<bool, Violation> {
+    fn inject(&mut self, number: usize, member: MemberId, kind: &Kind) -> Result<bool, Violation> {
         match kind {
             Kind::Crash => {
                 self.crash(member);
-                self.faults[number].life = self.machines[&member].life;
+                self.faults[number].incarnation = self.machines[&member].incarnation;
             }
             Kind::PowerLoss => {
-                self.go_dark(member);
-                self.faults[number].life = self.machines[&member].life;
+                self.power_off(member);
+                self.faults[number].incarnation = self.machines[&member].incarnation;
             }
             Kind::PowerLossAll => self.lose_all_power()?,
             Kind::RollingRestart => self.step_fault(number)?,
@@ -169,7 +172,7 @@ impl World {
             Kind::Transfer => self.transfer_leadership(member),
             Kind::LostDisk => return Ok(self.begin_replacement(member, true)),
             Kind::UpdateUrls => self.change_urls(member)?,
-            Kind::Alter(what) => return self.alter(number, member, *what),
+            Kind::Alter(alteration) => return self.corrupt_checkpoint(number, member, *alteration),
             Kind::LoseQuorum => return self.lose_quorum(number),
             Kind::ReplaceMember => return Ok(self.begin_replacement(member, false)),
             Kind::ClockRate(rate) => {
@@ -178,51 +181,57 @@ impl World {
                 machine.clock.set_rate(now_ns, *rate);
                 // A process that stands still takes no turn meanwhile, and its leases get older all the same.
                 self.leases.on_rate(*rate);
-                self.look_at_clock(member);
+                self.reschedule_timers(member);
             }
             Kind::WallJump(by_ms) => {
                 let machine = self.machines.get_mut(&member).expect("a member");
                 machine.clock.jump_wall(*by_ms);
             }
-            Kind::Partition(shape, way) => return Ok(self.partition(number, member, *shape, *way)),
+            Kind::Partition(shape, direction) => {
+                return Ok(self.partition(number, member, *shape, *direction));
+            }
             Kind::Flap(..) => self.step_fault(number)?,
-            Kind::SlowLinks(times) => return Ok(self.afflict(number, member, Ill::Slow(*times))),
-            Kind::LossyLinks(ppm) => return Ok(self.afflict(number, member, Ill::Lossy(*ppm))),
+            Kind::SlowLinks(factor) => {
+                return Ok(self.degrade_links(number, member, LinkFault::Slow(*factor)));
+            }
+            Kind::LossyLinks(ppm) => {
+                return Ok(self.degrade_links(number, member, LinkFault::Lossy(*ppm)));
+            }
             Kind::NarrowLinks(bytes) => {
-                return Ok(self.afflict(number, member, Ill::Narrow(*bytes)));
+                return Ok(self.degrade_links(number, member, LinkFault::Narrow(*bytes)));
             }
             Kind::Reset => return Ok(self.reset_connections(number, member)),
-            _ => return Ok(self.inflict_disk(number, member, kind)),
+            _ => return Ok(self.inject_disk_fault(number, member, kind)),
         }
         Ok(true)
     }
 
     /// The faults of a disk.
-    fn inflict_disk(&mut self, number: usize, member: MemberId, kind: &Kind) -> bool {
+    fn inject_disk_fault(&mut self, number: usize, member: MemberId, kind: &Kind) -> bool {
         let machine = self.machines.get_mut(&member).expect("a member");
         let disk = &machine.disk;
         match kind {
-            Kind::Fuse(operations) => disk.set_fuse(*operations),
+            Kind::Fuse(operations) => disk.set_crash_point(*operations),
             Kind::FailedSync => disk.fail_next_sync(),
-            Kind::FullDisk(room) => disk.set_capacity(Some(disk.bytes_used() + room)),
-            Kind::SlowDisk(times) => machine.slowness = *times,
+            Kind::FullDisk(free_bytes) => disk.set_capacity(Some(disk.bytes_used() + free_bytes)),
+            Kind::SlowDisk(factor) => machine.disk_delay_factor = *factor,
             Kind::StalledDisk => {
                 let length_ns = self.options.plan[number].until.latest_ns();
                 machine.stalled_until_ns = self.now_ns + length_ns;
             }
             Kind::LostWrite => disk.lose_next_write(),
             Kind::MisdirectedWrite => disk.misdirect_next_write(),
-            Kind::Rot(place) => {
-                let rotten = disk.rot(|path| match place {
-                    RotPlace::Anywhere => true,
-                    RotPlace::Log => path.starts_with("member/wal/"),
-                    RotPlace::Image => path == quorate_core::checkpoint::DATABASE,
+            Kind::Rot(rot_target) => {
+                let sector = disk.rot(|path| match rot_target {
+                    RotTarget::Anywhere => true,
+                    RotTarget::Log => path.starts_with("member/wal/"),
+                    RotTarget::Image => path == quorate_core::checkpoint::DATABASE,
                 });
-                let Some(rotten) = rotten else { return false };
-                self.trace.event(self.now_ns, &[10], rotten.as_bytes(), || {
-                    line(&super::name(member), "suffers bit rot in", &rotten)
+                let Some(sector) = sector else { return false };
+                self.trace.event(self.now_ns, &[10], sector.as_bytes(), || {
+                    line(&super::name(member), "suffers bit rot in", &sector)
                 });
-                self.rot_borrowed(number, member, &rotten);
+                self.corrupt_file_backed_value(number, member, &sector);
             }
             other => unreachable!("{other:?} is not a fault of a disk"),
         }
@@ -232,20 +241,20 @@ impl World {
     /// A fault's next step: the next restart, or the links cut or healed.
     pub(super) fn step_fault(&mut self, number: usize) -> Result<(), Violation> {
         let state = &mut self.faults[number];
-        if state.stage != FaultStage::Going {
+        if state.stage != FaultStage::Active {
             return Ok(());
         }
         let step = state.steps;
         state.steps += 1;
         match self.options.plan[number].kind {
-            Kind::Flap(shape, way, period_ns) => {
+            Kind::Flap(shape, direction, period_ns) => {
                 let member = self.faults[number].target.expect("a fault that goes on");
                 if step.is_multiple_of(2) {
-                    self.partition(number, member, shape, way);
+                    self.partition(number, member, shape, direction);
                 } else {
-                    self.mend_links(number);
+                    self.heal_links(number);
                 }
-                self.at(self.now_ns + period_ns, Event::FaultSteps(number));
+                self.schedule(self.now_ns + period_ns, Event::FaultSteps(number));
             }
             Kind::RollingRestart => {
                 let count = self.members().len() as u64;
@@ -253,12 +262,18 @@ impl World {
                 let member = self.members()[(step % count) as usize];
                 if self.machines[&member].process.is_some() {
                     self.crash(member);
-                    let life = self.machines[&member].life;
+                    let incarnation = self.machines[&member].incarnation;
                     let at_ns = self.now_ns + period_ns / 3;
-                    self.at(at_ns, Event::Boot { member, life });
+                    self.schedule(
+                        at_ns,
+                        Event::Boot {
+                            member,
+                            incarnation,
+                        },
+                    );
                 }
                 if step + 1 < count {
-                    self.at(self.now_ns + period_ns, Event::FaultSteps(number));
+                    self.schedule(self.now_ns + period_ns, Event::FaultSteps(number));
                 }
             }
             _ => unreachable!("only these take steps"),
@@ -276,40 +291,46 @@ impl World {
 
     /// A fault's end has come.
     pub(super) fn end_fault(&mut self, number: usize) {
-        if self.faults[number].stage != FaultStage::Going {
+        if self.faults[number].stage != FaultStage::Active {
             return;
         }
-        self.awaited.retain(|awaited| *awaited != number);
-        self.faults[number].stage = FaultStage::Over;
+        self.conditional_faults.retain(|waiting| *waiting != number);
+        self.faults[number].stage = FaultStage::Ended;
         let member = self.faults[number].target.expect("a fault that goes on");
         let kind = self.options.plan[number].kind.clone();
-        self.note("is rid of", member, number as u64);
+        self.trace_member_event("is rid of", member, number as u64);
         let now_ns = self.now_ns;
-        let is_same_life = self.machines[&member].life == self.faults[number].life;
+        let is_same_process = self.machines[&member].incarnation == self.faults[number].incarnation;
         let machine = self.machines.get_mut(&member).expect("a member");
         match kind {
             Kind::Crash | Kind::PowerLoss => {
-                let life = self.faults[number].life;
-                self.at(now_ns, Event::Boot { member, life });
+                let incarnation = self.faults[number].incarnation;
+                self.schedule(
+                    now_ns,
+                    Event::Boot {
+                        member,
+                        incarnation,
+                    },
+                );
             }
             Kind::Pause | Kind::Suspend => {
                 machine.clock.thaw(now_ns);
-                if is_same_life && machine.is_paused {
+                if is_same_process && machine.is_paused {
                     self.resume(member);
                 }
             }
             Kind::ClockRate(_) => {
                 machine.clock.set_rate(now_ns, 1_000_000);
-                self.look_at_clock(member);
+                self.reschedule_timers(member);
             }
-            Kind::SlowDisk(_) => machine.slowness = 1,
+            Kind::SlowDisk(_) => machine.disk_delay_factor = 1,
             Kind::StalledDisk => machine.stalled_until_ns = now_ns,
             Kind::FullDisk(_) => machine.disk.set_capacity(None),
             Kind::Partition(..)
             | Kind::Flap(..)
             | Kind::SlowLinks(_)
             | Kind::LossyLinks(_)
-            | Kind::NarrowLinks(_) => self.mend_links(number),
+            | Kind::NarrowLinks(_) => self.heal_links(number),
             _ => {}
         }
     }
@@ -318,15 +339,15 @@ impl World {
     pub(super) fn end_all_faults(&mut self) {
         for number in 0..self.faults.len() {
             self.end_fault(number);
-            self.faults[number].stage = FaultStage::Over;
+            self.faults[number].stage = FaultStage::Ended;
         }
-        self.awaited.clear();
+        self.conditional_faults.clear();
     }
 
     /// A clock runs differently now: what was planned by it is planned anew.
-    fn look_at_clock(&mut self, member: MemberId) {
+    fn reschedule_timers(&mut self, member: MemberId) {
         if self.machines[&member].process.is_some() {
-            self.turn_at(member, self.now_ns + 1_000);
+            self.schedule_step(member, self.now_ns + 1_000);
         }
     }
 }

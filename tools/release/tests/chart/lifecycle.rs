@@ -7,8 +7,8 @@ use crate::release::Release;
 
 fn ctl(pods: &Pods, release: &Release, arguments: &str) -> bool {
     let line = format!("etcdctl --endpoints=http://127.0.0.1:2379 --dial-timeout=60s {arguments}");
-    let words: Vec<_> = line.split(' ').collect();
-    pods.exec(release, &words).status.success()
+    let command_line: Vec<_> = line.split(' ').collect();
+    pods.exec(release, &command_line).status.success()
 }
 
 fn with_password() -> Value {
@@ -82,7 +82,7 @@ fn the_job_is_scheduled_and_confined_like_the_members() {
     });
     let release = Release::install(&values).expect("it renders");
     let (member, job) = (release.pod("StatefulSet"), release.pod("Job"));
-    let own = [
+    let member_only = [
         "affinity",
         "containers",
         "volumes",
@@ -90,7 +90,7 @@ fn the_job_is_scheduled_and_confined_like_the_members() {
     ];
     for (field, value) in member.as_object().expect("a pod") {
         assert!(
-            own.contains(&field.as_str()) || job[field] == *value,
+            member_only.contains(&field.as_str()) || job[field] == *value,
             "{field}"
         );
     }

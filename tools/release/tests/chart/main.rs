@@ -83,16 +83,16 @@ fn allowed() -> BTreeSet<String> {
 }
 
 #[test]
-fn the_schema_knows_all_values_and_no_others() {
+fn schema_and_values_file_have_the_same_keys() {
     let (values, allowed) = (values(), allowed());
     assert!(values.len() > 100);
     assert_eq!(values, allowed);
 }
 
 #[test]
-fn templates_ask_for_values_that_are_there() {
+fn templates_reference_only_defined_values() {
     let values = values();
-    let mut asked = 0;
+    let mut references = 0;
     for entry in fs::read_dir(chart().join("templates")).expect("templates") {
         let path = entry.expect("a template").path();
         let text = fs::read_to_string(&path).expect("a template");
@@ -105,14 +105,14 @@ fn templates_ask_for_values_that_are_there() {
                 "{}: there is no value {value}",
                 path.display()
             );
-            asked += 1;
+            references += 1;
         }
     }
-    assert!(asked > 80);
+    assert!(references > 80);
 }
 
 #[test]
-fn the_chart_has_the_version_of_its_programs() {
+fn chart_version_matches_the_binaries() {
     let text = read("Chart.yaml");
     let documents = Yaml::load_from_str(&text).expect("it is YAML");
     for field in ["version", "appVersion"] {
@@ -122,7 +122,7 @@ fn the_chart_has_the_version_of_its_programs() {
 }
 
 /// Values that bring in what is left out otherwise.
-const CHOICES: [&[&str]; 4] = [
+const VALUE_SETS: [&[&str]; 4] = [
     &[],
     &[
         "replicaCount=3",
@@ -152,30 +152,30 @@ const CHOICES: [&[&str]; 4] = [
 ];
 
 #[test]
-fn helm_takes_the_chart() {
-    let helm = |command: &[&str], choice: &[&str]| {
-        let chosen = choice.iter().flat_map(|value| ["--set", value]);
+fn helm_lints_and_renders_the_chart() {
+    let helm = |command: &[&str], overrides: &[&str]| {
+        let set_flags = overrides.iter().flat_map(|value| ["--set", value]);
         Command::new("helm")
             .args(command)
             .arg(chart())
-            .args(chosen)
+            .args(set_flags)
             .output()
     };
     if helm(&["version"], &[]).is_err() {
         eprintln!("helm is not on the PATH: the chart was not rendered");
         return;
     }
-    for choice in CHOICES {
-        let checked = helm(&["lint", "--strict"], choice).expect("it started before");
-        assert!(checked.status.success(), "{choice:?}: {checked:?}");
-        let rendered = helm(&["template", "release"], choice).expect("it started before");
-        assert!(rendered.status.success(), "{choice:?}: {rendered:?}");
+    for overrides in VALUE_SETS {
+        let checked = helm(&["lint", "--strict"], overrides).expect("it started before");
+        assert!(checked.status.success(), "{overrides:?}: {checked:?}");
+        let rendered = helm(&["template", "release"], overrides).expect("it started before");
+        assert!(rendered.status.success(), "{overrides:?}: {rendered:?}");
         let text = String::from_utf8(rendered.stdout).expect("it is text");
         let objects = Yaml::load_from_str(&text).expect("it is YAML");
         let kinds = objects.iter().filter_map(|object| object["kind"].as_str());
         assert!(kinds.filter(|kind| *kind == "StatefulSet").count() == 1);
     }
-    let refused = helm(&["template"], &["volumePermissions.enabled=true"]).expect("as before");
-    let error = String::from_utf8_lossy(&refused.stderr);
+    let rejected = helm(&["template"], &["volumePermissions.enabled=true"]).expect("as before");
+    let error = String::from_utf8_lossy(&rejected.stderr);
     assert!(error.contains("volumePermissions"), "{error}");
 }

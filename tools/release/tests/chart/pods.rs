@@ -94,8 +94,8 @@ impl Pods {
             .args(["-ec", &script.join("\n")])
             .env("SECRET", STANDARD.encode(root_password(release)))
             .output();
-        let words = String::from_utf8(output.expect("there is a shell").stdout).expect("UTF-8");
-        let arguments: Vec<_> = words.lines().skip_while(|word| *word != "--").collect();
+        let stdout = String::from_utf8(output.expect("there is a shell").stdout).expect("UTF-8");
+        let arguments: Vec<_> = stdout.lines().skip_while(|word| *word != "--").collect();
         self.exec(release, &arguments[1..])
     }
 
@@ -263,12 +263,15 @@ pub(crate) fn root_password(release: &Release) -> String {
 
 /// The command line of a container. The image has a default command, but no entrypoint.
 fn arguments(container: &Value) -> Vec<&str> {
-    let words = items(&container["command"]).iter();
-    let words: Vec<_> = words.chain(items(&container["args"])).map(text).collect();
-    if words.is_empty() {
+    let command_line = items(&container["command"]).iter();
+    let command_line: Vec<_> = command_line
+        .chain(items(&container["args"]))
+        .map(text)
+        .collect();
+    if command_line.is_empty() {
         vec!["etcd"]
     } else {
-        words
+        command_line
     }
 }
 

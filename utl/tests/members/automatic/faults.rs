@@ -6,41 +6,43 @@ use std::path::Path;
 use quorate_backup::Moment;
 use quorate_proto::etcdserverpb as pb;
 
-use super::{IMAGED, Space, backed_up_to, hash, objects, put, restore, text, until};
-use crate::backup::{printed, refused};
+use super::{
+    SNAPSHOT_UPLOADED, TestTarget, backed_up_to, hash, objects, path_str, put, restore, until,
+};
+use crate::backup::{run_failing, run_ok};
 use crate::cluster::{leader, start};
 use crate::copied_database::assert_only_third_is_excluded;
 use crate::quorateutl;
 use crate::support::Member;
 
-fn started(place: &Space) -> Member {
-    let mut member = backed_up_to(place, Member::cluster(1)).remove(0);
+fn start_member(target: &TestTarget) -> Member {
+    let mut member = backed_up_to(target, Member::cluster(1)).remove(0);
     member.start();
-    member.wait_for_log(IMAGED);
+    member.wait_for_log(SNAPSHOT_UPLOADED);
     member
 }
 
-fn verify(place: &Space, flags: &[&str]) -> String {
-    let arguments = [&["backup", "verify", &place.address], flags].concat();
-    printed(Path::new("."), &arguments)
+fn verify(target: &TestTarget, flags: &[&str]) -> String {
+    let arguments = [&["backup", "verify", &target.address], flags].concat();
+    run_ok(Path::new("."), &arguments)
 }
 
-fn verify_fails(place: &Space, flags: &[&str]) -> String {
-    let arguments = [&["backup", "verify", &place.address], flags].concat();
-    refused(Path::new("."), &arguments, 1)
+fn verify_fails(target: &TestTarget, flags: &[&str]) -> String {
+    let arguments = [&["backup", "verify", &target.address], flags].concat();
+    run_failing(Path::new("."), &arguments, 1)
 }
 
-async fn until_restorable(place: &Space, revision: i64) {
+async fn until_restorable(target: &TestTarget, revision: i64) {
     until("the revision is restored by default", || {
-        let output = quorateutl(Path::new("."), &["backup", "verify", &place.address]);
+        let output = quorateutl(Path::new("."), &["backup", "verify", &target.address]);
         String::from_utf8_lossy(&output.stdout).contains(&format!("revision {revision} "))
     })
     .await;
 }
 
-pub(super) fn timelines(place: &Space) -> Vec<serde_json::Value> {
-    let arguments = ["backup", "list", &place.address, "-w", "json"];
-    serde_json::from_str(&printed(Path::new("."), &arguments)).expect("a JSON array")
+pub(super) fn timelines(target: &TestTarget) -> Vec<serde_json::Value> {
+    let arguments = ["backup", "list", &target.address, "-w", "json"];
+    serde_json::from_str(&run_ok(Path::new("."), &arguments)).expect("a JSON array")
 }
 
 fn copy_directory(from: &Path, to: &Path) {
@@ -59,8 +61,8 @@ fn copy_directory(from: &Path, to: &Path) {
 #[tokio::test]
 async fn a_backup_of_version_0_1_0_restores_and_its_cluster_continues_it() {
     let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/backup-0.1.0");
-    let place = &Space::new();
-    copy_directory(&fixture.join("place"), &place.folder);
+    let target = &TestTarget::new();
+    copy_directory(&fixture.join("place"), &target.root);
     // The hashes are those that the member of version 0.1.0 reported.
     let check_old_states = || {
         for (flags, hash) in [
@@ -68,14 +70,14 @@ async fn a_backup_of_version_0_1_0_restores_and_its_cluster_continues_it() {
             (["--time", "2026-12-26T11:44:57.601Z"], "3183573307"),
             (["--revision", "21"], "1575800040"),
         ] {
-            let verified = verify(place, &flags);
+            let verified = verify(target, &flags);
             assert!(verified.contains(hash), "{flags:?}: {verified}");
         }
     };
     check_old_states();
-    assert!(verify(place, &["--all"]).contains("1575800040"));
+    assert!(verify(target, &["--all"]).contains("1575800040"));
 
-    let member = backed_up_to(place, Member::cluster(1)).remove(0);
+    let member = backed_up_to(target, Member::cluster(1)).remove(0);
     let mut member = member.with(&["--backup-retention", "0"]);
     copy_directory(&fixture.join("data"), &member.data_dir());
     member.start();
@@ -83,73 +85,73 @@ async fn a_backup_of_version_0_1_0_restores_and_its_cluster_continues_it() {
     let last = put(&member, 20).await.expect("it serves");
     let expected = hash(&member, last).await;
     assert!(member.terminate().success());
-    assert_eq!(timelines(place).len(), 1);
-    assert!(verify(place, &["--all"]).contains(&format!("HashKV:   {expected} ")));
+    assert_eq!(timelines(target).len(), 1);
+    assert!(verify(target, &["--all"]).contains(&format!("HashKV:   {expected} ")));
     check_old_states();
 }
 
 #[tokio::test]
 async fn a_restore_drill_with_the_same_cluster_id_does_not_hide_an_idle_cluster() {
-    let place = &Space::new();
-    let production = started(place);
+    let target = &TestTarget::new();
+    let production = start_member(target);
     let revision = put(&production, 0).await.expect("it serves");
-    until_restorable(place, revision).await;
+    until_restorable(target, revision).await;
 
     // The peer URL determines the cluster id. The drill listens on another one.
-    let mut drill = backed_up_to(place, Member::cluster(1)).remove(0);
+    let mut drill = backed_up_to(target, Member::cluster(1)).remove(0);
     drill.peer_url.clone_from(&production.peer_url);
-    restore(place, &drill, &[]);
+    restore(target, &drill, &[]);
     drill.start();
-    drill.wait_for_log(IMAGED);
+    drill.wait_for_log(SNAPSHOT_UPLOADED);
     let drilled = put(&drill, 1).await.expect("it serves");
     assert!(drill.terminate().success());
 
     production.wait_for_log("another cluster with the same id is writing backups");
-    until_restorable(place, revision).await;
-    let refusal = verify_fails(place, &["--revision", &drilled.to_string()]);
-    assert!(refusal.contains("newer than the backup"), "{refusal}");
-    let clone = &timelines(place)[1];
+    until_restorable(target, revision).await;
+    let error = verify_fails(target, &["--revision", &drilled.to_string()]);
+    assert!(error.contains("newer than the backup"), "{error}");
+    let clone = &timelines(target)[1];
     assert_eq!(clone["remark"], "used only with --timeline");
     let name = clone["timeline"].as_str().expect("a name");
-    assert!(verify(place, &["--timeline", name]).contains(&format!("revision {drilled} ")));
+    assert!(verify(target, &["--timeline", name]).contains(&format!("revision {drilled} ")));
     assert!(
-        verify_fails(place, &["--timeline", "other"]).contains("timeline other does not exist")
+        verify_fails(target, &["--timeline", "other"]).contains("timeline other does not exist")
     );
 }
 
 #[tokio::test]
 async fn an_emptied_target_is_reported_and_refilled_without_a_write() {
-    let place = &Space::new();
-    let member = started(place);
+    let target = &TestTarget::new();
+    let member = start_member(target);
     let revision = put(&member, 0).await.expect("it serves");
-    until_restorable(place, revision).await;
-    for path in [objects(place, "log-"), objects(place, "image-")].concat() {
+    until_restorable(target, revision).await;
+    for path in [objects(target, "log-"), objects(target, "image-")].concat() {
         std::fs::remove_file(path).expect("it exists");
     }
     member.wait_for_log("part of the backup history is lost");
-    until_restorable(place, revision).await;
+    until_restorable(target, revision).await;
 }
 
 #[tokio::test]
 async fn a_deleted_last_segment_fails_verify() {
-    let place = &Space::new();
-    let mut member = started(place);
+    let target = &TestTarget::new();
+    let mut member = start_member(target);
     put(&member, 0).await.expect("it serves");
     assert!(member.terminate().success());
-    let last = objects(place, "log-").pop().expect("there is a segment");
+    let last = objects(target, "log-").pop().expect("there is a segment");
     std::fs::remove_file(last).expect("it exists");
-    let refusal = verify_fails(place, &[]);
-    assert!(refusal.contains("but are now missing"), "{refusal}");
+    let error = verify_fails(target, &[]);
+    assert!(error.contains("but are now missing"), "{error}");
 }
 
 #[tokio::test]
 async fn a_write_keeps_its_time_when_the_next_leader_uploads_it() {
-    let place = &Space::new();
-    let mut members = backed_up_to(place, Member::cluster(3));
+    let target = &TestTarget::new();
+    let mut members = backed_up_to(target, Member::cluster(3));
     start(&mut members);
     let first = leader(&members).await;
     let next = (first + 1) % 3;
-    members[first].wait_for_log(IMAGED);
+    members[first].wait_for_log(SNAPSHOT_UPLOADED);
     let revision = put(&members[next], 0).await.expect("it serves");
     // Times are exact only to within a second.
     let written = Moment::now();
@@ -168,36 +170,39 @@ async fn a_write_keeps_its_time_when_the_next_leader_uploads_it() {
     moved.await.expect("it leads");
     members[next].wait_for_log("resumed continuous backup");
     let later = put(&members[next], 1).await.expect("it leads");
-    until_restorable(place, later).await;
+    until_restorable(target, later).await;
 
     // A stalled machine may leave the time unknown, but the result is never an older state.
-    let arguments = ["backup", "verify", &place.address, "--time", &time];
+    let arguments = ["backup", "verify", &target.address, "--time", &time];
     let output = quorateutl(Path::new("."), &arguments);
-    let text = String::from_utf8([output.stdout, output.stderr].concat()).expect("text");
-    let is_exact = text.contains(&format!("Restored: revision {revision} "));
-    assert!(is_exact || text.contains("at unknown times"), "{text}");
+    let combined = String::from_utf8([output.stdout, output.stderr].concat()).expect("text");
+    let is_exact = combined.contains(&format!("Restored: revision {revision} "));
+    assert!(
+        is_exact || combined.contains("at unknown times"),
+        "{combined}"
+    );
 }
 
 #[tokio::test]
 async fn writes_from_before_a_crash_are_not_silently_dated_after_it() {
-    let place = &Space::new();
-    let mut member = started(place);
+    let target = &TestTarget::new();
+    let mut member = start_member(target);
     // A file in place of the target keeps the write from being uploaded.
-    let away = place.folder.with_extension("away");
-    std::fs::rename(&place.folder, &away).expect("it exists");
-    while std::fs::write(&place.folder, "").is_err() {
+    let moved = target.root.with_extension("away");
+    std::fs::rename(&target.root, &moved).expect("it exists");
+    while std::fs::write(&target.root, "").is_err() {
         // The member has recreated the directory in between.
-        let _ = std::fs::remove_dir_all(&place.folder);
+        let _ = std::fs::remove_dir_all(&target.root);
     }
     let revision = put(&member, 0).await.expect("it serves");
     member.kill();
     let time = Moment::now().to_string();
-    std::fs::remove_file(&place.folder).expect("it exists");
-    std::fs::rename(away, &place.folder).expect("it exists");
+    std::fs::remove_file(&target.root).expect("it exists");
+    std::fs::rename(moved, &target.root).expect("it exists");
     member.start();
-    until_restorable(place, revision).await;
-    let refusal = verify_fails(place, &["--time", &time]);
-    assert!(refusal.contains("at unknown times"), "{refusal}");
+    until_restorable(target, revision).await;
+    let error = verify_fails(target, &["--time", &time]);
+    assert!(error.contains("at unknown times"), "{error}");
 }
 
 #[tokio::test]
@@ -208,30 +213,34 @@ async fn a_relative_symlink_with_foreign_files_works_as_the_target() {
     std::fs::write(&foreign, "foreign").expect("writable");
     std::os::unix::fs::symlink("volume", directory.path().join("link")).expect("writable");
     let depth = std::env::current_dir().expect("it exists").iter().count();
-    let relative = format!("{}{}/link/", "../".repeat(depth), text(directory.path()));
+    let relative = format!(
+        "{}{}/link/",
+        "../".repeat(depth),
+        path_str(directory.path())
+    );
 
     let mut member = Member::cluster(1)
         .remove(0)
         .with(&["--backup-dir", &relative]);
     member.start();
     let revision = put(&member, 0).await.expect("it serves");
-    member.wait_for_log(IMAGED);
+    member.wait_for_log(SNAPSHOT_UPLOADED);
     assert!(member.terminate().success());
-    let verified = printed(directory.path(), &["backup", "verify", "link/", "--all"]);
+    let verified = run_ok(directory.path(), &["backup", "verify", "link/", "--all"]);
     assert!(verified.contains(&format!("revision {revision} ")));
     assert!(foreign.exists());
 }
 
 #[tokio::test]
 async fn a_leader_uploads_its_last_writes_before_it_transfers_leadership() {
-    let place = &Space::new();
+    let target = &TestTarget::new();
     // Only the leader backs up, as if its successor were shutting down too.
     let mut members = Member::cluster(3);
     start(&mut members);
     let follower = (leader(&members).await + 1) % 3;
     let mut first = members.remove(follower);
     assert!(first.terminate().success());
-    let mut first = backed_up_to(place, vec![first]).remove(0);
+    let mut first = backed_up_to(target, vec![first]).remove(0);
     first.start();
     let status = first.maintenance().await.status(pb::StatusRequest {}).await;
     let target_id = status.unwrap().into_inner().header.unwrap().member_id;
@@ -242,10 +251,10 @@ async fn a_leader_uploads_its_last_writes_before_it_transfers_leadership() {
             .move_leader(pb::MoveLeaderRequest { target_id })
             .await;
     }
-    first.wait_for_log(IMAGED);
+    first.wait_for_log(SNAPSHOT_UPLOADED);
     let revision = put(&first, 0).await.unwrap();
     assert!(first.terminate().success());
-    let verified = verify(place, &[]);
+    let verified = verify(target, &[]);
     assert!(
         verified.contains(&format!("revision {revision} ")),
         "{verified}"
@@ -254,8 +263,8 @@ async fn a_leader_uploads_its_last_writes_before_it_transfers_leadership() {
 
 #[tokio::test]
 async fn members_restored_from_a_growing_backup_do_not_form_one_cluster() {
-    let place = &Space::new();
-    let source = started(place);
+    let target = &TestTarget::new();
+    let source = start_member(target);
     let mut members = Member::cluster(3);
     let cluster = members
         .iter()
@@ -263,14 +272,14 @@ async fn members_restored_from_a_growing_backup_do_not_form_one_cluster() {
     let cluster = cluster.collect::<Vec<_>>().join(",");
     let restore = |member: &Member| {
         let data = member.data_dir();
-        let mut arguments = vec!["backup", "restore", &place.address];
-        arguments.extend(["--data-dir", text(&data), "--name", &member.name]);
+        let mut arguments = vec!["backup", "restore", &target.address];
+        arguments.extend(["--data-dir", path_str(&data), "--name", &member.name]);
         arguments.extend(["--initial-cluster", &cluster]);
         arguments.extend(["--initial-advertise-peer-urls", &member.peer_url]);
-        printed(Path::new("."), &arguments);
+        run_ok(Path::new("."), &arguments);
     };
     restore(&members[2]);
-    until_restorable(place, put(&source, 0).await.unwrap()).await;
+    until_restorable(target, put(&source, 0).await.unwrap()).await;
     members[..2].iter().for_each(restore);
     members.iter_mut().for_each(Member::launch);
     assert_only_third_is_excluded(&members).await;

@@ -9,36 +9,36 @@ use quorate_backup::Moment;
 use quorate_proto::etcdserverpb as pb;
 use tempfile::TempDir;
 
-use crate::backup::{printed, refused};
+use crate::backup::{run_failing, run_ok};
 use crate::cluster::{leader, start};
 use crate::support::Member;
 
 /// A place for backups: a folder, or a bucket on the S3 server that `ci/backup.sh` starts, which keeps objects as files.
-struct Space {
+struct TestTarget {
     address: String,
     /// Where the objects are as files.
-    folder: PathBuf,
+    root: PathBuf,
     _directory: TempDir,
 }
 
-impl Space {
+impl TestTarget {
     fn new() -> Self {
         let Some(bucket) = std::env::var_os("QUORATE_TEST_BUCKET") else {
             let directory = TempDir::new().expect("a directory");
-            let folder = directory.path().join("place");
+            let root = directory.path().join("place");
             return Self {
-                address: text(&folder).to_owned(),
-                folder,
+                address: path_str(&root).to_owned(),
+                root,
                 _directory: directory,
             };
         };
         let directory = TempDir::new_in(&bucket).expect("a directory");
-        let folder = directory.path().to_owned();
-        let names = [Path::new(&bucket), &folder].map(|path| path.file_name().expect("a name"));
+        let root = directory.path().to_owned();
+        let names = [Path::new(&bucket), &root].map(|path| path.file_name().expect("a name"));
         let [bucket, prefix] = names.map(|name| name.to_str().expect("UTF-8"));
         Self {
             address: format!("s3://{bucket}/{prefix}"),
-            folder,
+            root,
             _directory: directory,
         }
     }
@@ -48,17 +48,17 @@ impl Space {
 const LOSS_MAX: Duration = Duration::from_secs(10);
 
 /// What a member logs when there is something to restore from.
-const IMAGED: &str = "uploaded a full snapshot to the backup target";
+const SNAPSHOT_UPLOADED: &str = "uploaded a full snapshot to the backup target";
 
 const KEYS: usize = 50;
 
-fn text(path: &Path) -> &str {
+fn path_str(path: &Path) -> &str {
     path.to_str().expect("UTF-8")
 }
 
-fn backed_up_to(place: &Space, members: Vec<Member>) -> Vec<Member> {
+fn backed_up_to(target: &TestTarget, members: Vec<Member>) -> Vec<Member> {
     let members = members.into_iter();
-    let flags = ["--backup-dir", &place.address];
+    let flags = ["--backup-dir", &target.address];
     members.map(|member| member.with(&flags)).collect()
 }
 
@@ -68,8 +68,8 @@ async fn put(member: &Member, number: usize) -> Result<i64, tonic::Status> {
         value: number.to_string().into(),
         ..pb::PutRequest::default()
     };
-    let answer = member.kv().await.put(request).await?.into_inner();
-    Ok(answer.header.expect("a header").revision)
+    let response = member.kv().await.put(request).await?.into_inner();
+    Ok(response.header.expect("a header").revision)
 }
 
 async fn hash(member: &Member, revision: i64) -> u32 {
@@ -79,7 +79,7 @@ async fn hash(member: &Member, revision: i64) -> u32 {
 }
 
 /// The numbers that the keys hold, sorted.
-async fn numbers(member: &Member) -> Vec<usize> {
+async fn stored_numbers(member: &Member) -> Vec<usize> {
     let request = pb::RangeRequest {
         key: "key".into(),
         range_end: "kez".into(),
@@ -88,44 +88,44 @@ async fn numbers(member: &Member) -> Vec<usize> {
     let found = member.kv().await.range(request).await.expect("it serves");
     let values = found.into_inner().kvs.into_iter().map(|kv| kv.value);
     let number = |value: bytes::Bytes| std::str::from_utf8(&value).ok()?.parse().ok();
-    let mut numbers: Vec<_> = values.map(|it| number(it).expect("a number")).collect();
-    numbers.sort_unstable();
-    numbers
+    let mut parsed: Vec<_> = values.map(|it| number(it).expect("a number")).collect();
+    parsed.sort_unstable();
+    parsed
 }
 
-async fn until(what: &str, is_so: impl Fn() -> bool) {
-    let mut looks = tokio::time::interval(Duration::from_millis(100));
-    let looking = async {
-        while !is_so() {
-            looks.tick().await;
+async fn until(description: &str, condition: impl Fn() -> bool) {
+    let mut ticks = tokio::time::interval(Duration::from_millis(100));
+    let polling = async {
+        while !condition() {
+            ticks.tick().await;
         }
     };
-    let seen = tokio::time::timeout(Duration::from_secs(60), looking).await;
-    seen.expect(what);
+    let result = tokio::time::timeout(Duration::from_secs(60), polling).await;
+    result.expect(description);
 }
 
 /// Restores the first data of a member that has lost its own.
-fn restore(place: &Space, member: &Member, more: &[&str]) -> String {
+fn restore(target: &TestTarget, member: &Member, extra_flags: &[&str]) -> String {
     let data = member.data_dir();
     let _ = std::fs::remove_dir_all(&data);
     let cluster = format!("{}={}", member.name, member.peer_url);
     let mut arguments = vec![
         "backup",
         "restore",
-        &place.address,
+        &target.address,
         "--data-dir",
-        text(&data),
+        path_str(&data),
     ];
     arguments.extend(["--name", &member.name, "--initial-cluster", &cluster]);
     arguments.extend(["--initial-advertise-peer-urls", &member.peer_url]);
-    arguments.extend(more);
-    printed(Path::new("."), &arguments)
+    arguments.extend(extra_flags);
+    run_ok(Path::new("."), &arguments)
 }
 
 /// All objects of a place whose names begin so. One that is still written is none.
-fn objects(place: &Space, prefix: &str) -> Vec<PathBuf> {
+fn objects(target: &TestTarget, prefix: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
-    let mut pending = vec![place.folder.clone()];
+    let mut pending = vec![target.root.clone()];
     while let Some(directory) = pending.pop() {
         // There is no folder before the first object.
         for entry in std::fs::read_dir(directory).into_iter().flatten() {
@@ -144,9 +144,9 @@ fn objects(place: &Space, prefix: &str) -> Vec<PathBuf> {
 
 // Polling the backup blocks this thread, so the writer task needs its own.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_cluster_that_is_lost_whole_lacks_at_most_ten_seconds_of_writes() {
-    let place = &Space::new();
-    let mut members = backed_up_to(place, Member::cluster(1));
+async fn total_cluster_loss_loses_at_most_ten_seconds_of_writes() {
+    let target = &TestTarget::new();
+    let mut members = backed_up_to(target, Member::cluster(1));
     let mut member = members.remove(0);
     member.start();
     let mut kv = member.kv().await;
@@ -165,9 +165,9 @@ async fn a_cluster_that_is_lost_whole_lacks_at_most_ten_seconds_of_writes() {
             }
         }
     });
-    member.wait_for_log(IMAGED);
+    member.wait_for_log(SNAPSHOT_UPLOADED);
     until("every key was overwritten", || {
-        let newest = &faults::timelines(place)[0]["toRevision"];
+        let newest = &faults::timelines(target)[0]["toRevision"];
         newest.as_u64() > Some(3 * KEYS as u64)
     })
     .await;
@@ -176,13 +176,13 @@ async fn a_cluster_that_is_lost_whole_lacks_at_most_ten_seconds_of_writes() {
     let acknowledged = writing.await.expect("it ends with the member");
     std::fs::remove_dir_all(member.data_dir()).expect("it was there");
 
-    let words = restore(place, &member, &[]);
+    let output = restore(target, &member, &[]);
     member.start();
-    let found = numbers(&member).await;
+    let found = stored_numbers(&member).await;
     let last = *found.last().expect("there are keys");
     // The last write may have been made although it was not acknowledged.
     assert!(last <= acknowledged.len(), "{last} never was");
-    assert!(last > 2 * KEYS, "{words}");
+    assert!(last > 2 * KEYS, "{output}");
     let expected: Vec<_> = (last + 1 - KEYS..=last).collect();
     assert_eq!(
         found, expected,
@@ -196,10 +196,10 @@ async fn a_cluster_that_is_lost_whole_lacks_at_most_ten_seconds_of_writes() {
 
 /// The backup of a member that wrote 40 keys, was started again, compacted, and wrote more; with the hashes of the
 /// revisions 30 and of the last one, and a moment in between at which 41 was the last.
-async fn written(place: &Space) -> (Member, u32, (i64, u32), String) {
-    let mut member = backed_up_to(place, Member::cluster(1)).remove(0);
+async fn write_backup_history(target: &TestTarget) -> (Member, u32, (i64, u32), String) {
+    let mut member = backed_up_to(target, Member::cluster(1)).remove(0);
     member.start();
-    member.wait_for_log(IMAGED);
+    member.wait_for_log(SNAPSHOT_UPLOADED);
     for number in 0..40 {
         put(&member, number).await.expect("it serves");
     }
@@ -227,16 +227,16 @@ async fn written(place: &Space) -> (Member, u32, (i64, u32), String) {
 }
 
 #[tokio::test]
-async fn every_revision_and_moment_comes_back_as_it_was() {
-    let place = &Space::new();
-    let (mut member, middle, (last, end), between) = written(place).await;
+async fn restore_by_revision_or_time_reproduces_the_state() {
+    let target = &TestTarget::new();
+    let (mut member, middle, (last, end), between) = write_backup_history(target).await;
     assert_eq!(
-        objects(place, "image-").len(),
+        objects(target, "image-").len(),
         1,
         "the backup went on after the restart"
     );
     let here = Path::new(".");
-    let verified = printed(here, &["backup", "verify", &place.address, "--all"]);
+    let verified = run_ok(here, &["backup", "verify", &target.address, "--all"]);
     assert!(verified.contains("is valid"), "{verified}");
     assert!(
         verified.contains(&format!("revision {last} ")),
@@ -246,65 +246,71 @@ async fn every_revision_and_moment_comes_back_as_it_was() {
         verified.contains(&format!("HashKV:   {end} ")),
         "{verified}"
     );
-    let listed = printed(here, &["backup", "list", &place.address, "-w", "json"]);
+    let listed = run_ok(here, &["backup", "list", &target.address, "-w", "json"]);
     assert!(
         listed.contains(&format!(r#""toRevision":{last}"#)),
         "{listed}"
     );
 
-    let image = member.data_dir().join("member/snap/db");
-    let words = restore(place, &member, &["--revision", "30"]);
-    assert!(words.starts_with("Restored revision 30 as of "), "{words}");
-    let hashed = printed(here, &["hashkv", text(&image)]);
+    let database = member.data_dir().join("member/snap/db");
+    let output = restore(target, &member, &["--revision", "30"]);
+    assert!(
+        output.starts_with("Restored revision 30 as of "),
+        "{output}"
+    );
+    let hashed = run_ok(here, &["hashkv", path_str(&database)]);
     assert_eq!(hashed, format!("{middle}, 30, -1\n"));
-    let words = restore(place, &member, &["--time", &between]);
-    assert!(words.starts_with("Restored revision 41 as of "), "{words}");
+    let output = restore(target, &member, &["--time", &between]);
+    assert!(
+        output.starts_with("Restored revision 41 as of "),
+        "{output}"
+    );
 
-    restore(place, &member, &[]);
+    restore(target, &member, &[]);
     member.start();
     assert_eq!(hash(&member, last).await, end);
     let mut lease = member.lease().await;
     let leases = lease.lease_leases(pb::LeaseLeasesRequest {}).await;
     assert_eq!(leases.expect("it serves").into_inner().leases[0].id, 77);
     // It has the ids of the lost one, and its log begins anew: that must not be taken for the old log.
-    member.wait_for_log(IMAGED);
+    member.wait_for_log(SNAPSHOT_UPLOADED);
     let after = put(&member, 90).await.expect("it serves");
     assert!(member.terminate().success());
-    let words = restore(place, &member, &[]);
+    let output = restore(target, &member, &[]);
     assert!(
-        words.starts_with(&format!("Restored revision {after} ")),
-        "{words}"
+        output.starts_with(&format!("Restored revision {after} ")),
+        "{output}"
     );
 }
 
 #[tokio::test]
-async fn a_restart_without_a_write_takes_no_new_image() {
-    let place = &Space::new();
-    let mut member = backed_up_to(place, Member::cluster(1)).remove(0);
+async fn idle_restart_resumes_the_existing_backup() {
+    let target = &TestTarget::new();
+    let mut member = backed_up_to(target, Member::cluster(1)).remove(0);
     member.start();
-    member.wait_for_log(IMAGED);
+    member.wait_for_log(SNAPSHOT_UPLOADED);
     assert!(member.terminate().success());
     member.start();
     member.wait_for_log("resumed continuous backup");
 }
 
 #[tokio::test]
-async fn damage_and_gaps_are_told_by_name_and_nothing_is_made() {
-    let place = &Space::new();
-    let (member, ..) = written(place).await;
+async fn corrupt_or_missing_objects_fail_the_restore_cleanly() {
+    let target = &TestTarget::new();
+    let (member, ..) = write_backup_history(target).await;
     let data = member.data_dir().with_file_name("restored");
     let here = Path::new(".");
-    let refusal = |more: &[&str]| {
+    let restore_error = |extra_flags: &[&str]| {
         let arguments = [
             "backup",
             "restore",
-            &place.address,
+            &target.address,
             "--data-dir",
-            text(&data),
+            path_str(&data),
         ];
-        let words = refused(here, &[&arguments, more].concat(), 1);
-        assert!(!data.exists(), "{words}");
-        words
+        let output = run_failing(here, &[&arguments, extra_flags].concat(), 1);
+        assert!(!data.exists(), "{output}");
+        output
     };
     let name = |path: &Path| {
         path.file_name()
@@ -313,49 +319,49 @@ async fn damage_and_gaps_are_told_by_name_and_nothing_is_made() {
             .expect("UTF-8")
             .to_owned()
     };
-    let segments = objects(place, "log-");
+    let segments = objects(target, "log-");
     assert!(segments.len() >= 2, "{segments:?}");
 
-    let whole = std::fs::read(&segments[0]).expect("it is there");
-    std::fs::write(&segments[0], &whole[..whole.len() / 2]).expect("room");
-    let words = refusal(&[]);
+    let original = std::fs::read(&segments[0]).expect("it is there");
+    std::fs::write(&segments[0], &original[..original.len() / 2]).expect("room");
+    let output = restore_error(&[]);
     assert!(
-        words.contains(&name(&segments[0])) && words.contains("is damaged"),
-        "{words}"
+        output.contains(&name(&segments[0])) && output.contains("is damaged"),
+        "{output}"
     );
     std::fs::remove_file(&segments[0]).expect("it is there");
-    let words = refusal(&[]);
+    let output = restore_error(&[]);
     assert!(
-        words.contains("is missing, so the later entries cannot be applied"),
-        "{words}"
+        output.contains("is missing, so the later entries cannot be applied"),
+        "{output}"
     );
-    std::fs::write(&segments[0], &whole).expect("room");
-    assert!(refusal(&["--revision", "1000"]).contains("which ends at revision"));
-    let image = &objects(place, "image-")[0];
-    let mut content = std::fs::read(image).expect("it is there");
+    std::fs::write(&segments[0], &original).expect("room");
+    assert!(restore_error(&["--revision", "1000"]).contains("which ends at revision"));
+    let snapshot = &objects(target, "image-")[0];
+    let mut content = std::fs::read(snapshot).expect("it is there");
     content[5000] ^= 1;
-    std::fs::write(image, content).expect("room");
-    let words = refusal(&[]);
+    std::fs::write(snapshot, content).expect("room");
+    let output = restore_error(&[]);
     assert!(
-        words.contains(&name(image)) && words.contains("is damaged"),
-        "{words}"
+        output.contains(&name(snapshot)) && output.contains("is damaged"),
+        "{output}"
     );
-    let nothing = TempDir::new().expect("a directory");
-    let words = refused(here, &["backup", "list", text(nothing.path())], 1);
-    assert!(words.contains("no backups found in"), "{words}");
+    let empty = TempDir::new().expect("a directory");
+    let output = run_failing(here, &["backup", "list", path_str(empty.path())], 1);
+    assert!(output.contains("no backups found in"), "{output}");
 }
 
 #[tokio::test]
-async fn the_next_leader_goes_on_with_the_backup() {
-    let place = &Space::new();
-    let mut members = backed_up_to(place, Member::cluster(3));
+async fn new_leader_continues_the_backup() {
+    let target = &TestTarget::new();
+    let mut members = backed_up_to(target, Member::cluster(3));
     start(&mut members);
     let first = leader(&members).await;
-    members[first].wait_for_log(IMAGED);
+    members[first].wait_for_log(SNAPSHOT_UPLOADED);
     for number in 0..KEYS {
         put(&members[first], number).await.expect("it leads");
     }
-    until("the log follows", || !objects(place, "log-").is_empty()).await;
+    until("the log follows", || !objects(target, "log-").is_empty()).await;
     members[first].kill();
     let members: Vec<_> = members
         .into_iter()
@@ -377,37 +383,37 @@ async fn the_next_leader_goes_on_with_the_backup() {
         .status(pb::StatusRequest {})
         .await;
     let status = status.expect("it serves").into_inner();
-    let leads = usize::from(status.header.expect("a header").member_id != status.leader);
-    members[leads].wait_for_log("resumed continuous backup");
+    let new_leader = usize::from(status.header.expect("a header").member_id != status.leader);
+    members[new_leader].wait_for_log("resumed continuous backup");
     let end = format!(r#""toRevision":{last}"#);
-    let list = ["backup", "list", &place.address, "-w", "json"];
+    let list = ["backup", "list", &target.address, "-w", "json"];
     until("all is backed up", || {
-        printed(Path::new("."), &list).contains(&end)
+        run_ok(Path::new("."), &list).contains(&end)
     })
     .await;
-    let verified = printed(Path::new("."), &["backup", "verify", &place.address]);
+    let verified = run_ok(Path::new("."), &["backup", "verify", &target.address]);
     assert!(
         verified.contains(&format!("revision {last} ")),
         "{verified}"
     );
-    assert_eq!(objects(place, "image-").len(), 1, "one log, one image");
+    assert_eq!(objects(target, "image-").len(), 1, "one log, one image");
 }
 
 #[tokio::test]
-async fn a_place_that_refuses_costs_the_member_nothing_and_is_told() {
-    let place = &Space::new();
-    let _ = std::fs::remove_dir(&place.folder);
-    std::fs::write(&place.folder, "a file is no folder").expect("room");
-    let mut member = backed_up_to(place, Member::cluster(1)).remove(0);
+async fn unwritable_target_is_logged_and_does_not_block_writes() {
+    let target = &TestTarget::new();
+    let _ = std::fs::remove_dir(&target.root);
+    std::fs::write(&target.root, "a file is no folder").expect("room");
+    let mut member = backed_up_to(target, Member::cluster(1)).remove(0);
     member.start();
     member.wait_for_log("cannot write to the backup target; retrying");
     for number in 0..KEYS {
         put(&member, number).await.expect("it serves");
     }
-    std::fs::remove_file(&place.folder).expect("it is there");
-    member.wait_for_log(IMAGED);
+    std::fs::remove_file(&target.root).expect("it is there");
+    member.wait_for_log(SNAPSHOT_UPLOADED);
     member.wait_for_log("backup uploads are succeeding again");
     assert!(member.terminate().success());
-    let verified = printed(Path::new("."), &["backup", "verify", &place.address]);
+    let verified = run_ok(Path::new("."), &["backup", "verify", &target.address]);
     assert!(verified.contains("50 keys"), "{verified}");
 }

@@ -8,7 +8,7 @@ use quorate_net::client::Client;
 use quorate_proto::etcdserverpb as pb;
 use serde::Deserialize;
 
-use super::super::causes::Answers;
+use super::super::diagnosis::MemberState;
 
 /// What is known of a member that answers.
 #[derive(Debug, Default)]
@@ -53,17 +53,17 @@ struct Versions {
 }
 
 #[derive(Debug, Deserialize)]
-struct Variables {
+struct DebugVars {
     cmdline: Vec<String>,
 }
 
 impl Facts {
     /// Reads the other pages of a member that has answered.
-    pub(super) async fn ask(client: &Client, answers: &Answers) -> Self {
+    pub(super) async fn fetch(client: &Client, state: &MemberState) -> Self {
         let (versions, variables, v2_root, list) = tokio::join!(
-            client.page("/version"),
-            client.page("/debug/vars"),
-            client.page("/v2/keys/"),
+            client.http_get("/version"),
+            client.http_get("/debug/vars"),
+            client.http_get("/v2/keys/"),
             client.member_list(false),
         );
         let role = |member: &pb::Member| (member.id, member.is_learner);
@@ -72,8 +72,8 @@ impl Facts {
                 .ok()
                 .map(|list| list.members.iter().map(role).collect()),
             v2_keys: v2_root.ok().as_deref().and_then(v2_keys),
-            ..Self::read(
-                answers,
+            ..Self::parse(
+                state,
                 &versions.unwrap_or_default(),
                 &variables.unwrap_or_default(),
             )
@@ -81,22 +81,22 @@ impl Facts {
     }
 
     /// A page that is not what it should be is one that is not there.
-    pub(super) fn read(answers: &Answers, versions: &str, variables: &str) -> Self {
+    pub(super) fn parse(state: &MemberState, versions: &str, variables: &str) -> Self {
         let versions: Option<Versions> = serde_json::from_str(versions).ok();
-        let variables: Option<Variables> = serde_json::from_str(variables).ok();
-        let metrics = answers.metrics.as_deref().unwrap_or_default();
+        let variables: Option<DebugVars> = serde_json::from_str(variables).ok();
+        let metrics = state.metrics.as_deref().unwrap_or_default();
         let number = |name: &str| {
             let mut lines = metrics.lines();
             let value = lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))?;
             value.parse::<f64>().ok()
         };
         Self {
-            status: answers.status.clone(),
+            status: state.status.clone(),
             is_quorate: metrics
                 .lines()
                 .any(|line| line.starts_with("quorate_log_last_index")),
             cluster_version: versions.map(|versions| versions.etcdcluster),
-            features: metrics.lines().filter_map(feature_on).collect(),
+            features: metrics.lines().filter_map(enabled_feature).collect(),
             quota_bytes: number("etcd_server_quota_backend_bytes").unwrap_or(0.0) as i64,
             keys: number("etcd_debugging_mvcc_keys_total").map(|keys| keys as u64),
             command_line: variables.map(|variables| variables.cmdline),
@@ -125,7 +125,7 @@ pub(super) fn major_minor(version: &str) -> Option<(u64, u64)> {
 }
 
 /// The feature of a line `etcd_server_feature_enabled{name="A",stage="ALPHA"} 1`, which etcd has since 3.6.
-fn feature_on(line: &str) -> Option<String> {
+fn enabled_feature(line: &str) -> Option<String> {
     let labels = line
         .strip_prefix("etcd_server_feature_enabled{")?
         .strip_suffix("} 1")?;
@@ -140,8 +140,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pages_tell_versions_features_and_flags() {
-        let answers = Answers {
+    fn versions_features_and_flags_are_parsed() {
+        let state = MemberState {
             status: pb::StatusResponse {
                 version: "3.6.17".to_owned(),
                 ..pb::StatusResponse::default()
@@ -153,8 +153,8 @@ mod tests {
                     .to_owned(),
             ),
         };
-        let facts = Facts::read(
-            &answers,
+        let facts = Facts::parse(
+            &state,
             r#"{"etcdserver":"3.6.17","etcdcluster":"3.6.0","storage":"3.6.0"}"#,
             "{\n\"cmdline\": [\"/usr/bin/etcd\",\"--name\",\"m1\"],\n\"memstats\": {}\n}\n",
         );
@@ -167,7 +167,7 @@ mod tests {
             Some(&["/usr/bin/etcd", "--name", "m1"].map(str::to_owned)[..])
         );
         assert!(!facts.is_quorate);
-        let facts = Facts::read(&answers, "404 page not found\n", "404 page not found\n");
+        let facts = Facts::parse(&state, "404 page not found\n", "404 page not found\n");
         assert_eq!((facts.cluster_version, facts.command_line), (None, None));
     }
 }

@@ -1,7 +1,7 @@
 //! etcd's flags on a command line: which of them Quorate refuses or ignores, and which must not be given again.
 
 /// Flags that Quorate accepts without effect, as `docs/reference/compatibility.md` has them.
-const WITHOUT_EFFECT: [&str; 16] = [
+const IGNORED: [&str; 16] = [
     "snapshot-count",
     "max-snapshots",
     "max-wals",
@@ -23,7 +23,7 @@ const WITHOUT_EFFECT: [&str; 16] = [
 
 /// Flags that the other server does not know: of founders by etcd's former discovery, and Quorate's own. And one that would
 /// make a member leave its cluster at every start.
-const NOT_AGAIN: [&str; 9] = [
+const DROPPED_ON_RESTART: [&str; 9] = [
     "discovery",
     "discovery-proxy",
     "force-new-cluster",
@@ -37,7 +37,7 @@ const NOT_AGAIN: [&str; 9] = [
 
 /// A flag as it stands on a command line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Given<'a> {
+struct Flag<'a> {
     name: &'a str,
     value: Option<&'a str>,
     /// How many arguments it takes.
@@ -45,19 +45,19 @@ struct Given<'a> {
 }
 
 /// What `arguments` begin with, if that is a flag.
-fn first(arguments: &[String]) -> Option<Given<'_>> {
+fn parse_first(arguments: &[String]) -> Option<Flag<'_>> {
     let flag = arguments.first()?.strip_prefix('-')?;
     let flag = flag.strip_prefix('-').unwrap_or(flag);
     if let Some((name, value)) = flag.split_once('=') {
         let value = Some(value);
-        return Some(Given {
+        return Some(Flag {
             name,
             value,
             length: 1,
         });
     }
     let next = arguments.get(1).filter(|next| !next.starts_with('-'));
-    Some(Given {
+    Some(Flag {
         name: flag,
         value: next.map(String::as_str),
         length: 1 + usize::from(next.is_some()),
@@ -65,44 +65,46 @@ fn first(arguments: &[String]) -> Option<Given<'_>> {
 }
 
 /// The flags with the arguments that they are written as.
-fn all(mut arguments: &[String]) -> Vec<(Given<'_>, &[String])> {
-    let mut all = Vec::new();
+fn parse_all(mut arguments: &[String]) -> Vec<(Flag<'_>, &[String])> {
+    let mut flags = Vec::new();
     while let Some((_, rest)) = arguments.split_first() {
-        let Some(given) = first(arguments) else {
+        let Some(parsed) = parse_first(arguments) else {
             arguments = rest;
             continue;
         };
-        let (own, rest) = arguments.split_at(given.length);
-        all.push((given, own));
+        let (raw, rest) = arguments.split_at(parsed.length);
+        flags.push((parsed, raw));
         arguments = rest;
     }
-    all
+    flags
 }
 
 /// Of these arguments those that a member may be started with again, and the names of the others.
-pub(super) fn again(arguments: &[String]) -> (Vec<String>, Vec<&str>) {
+pub(super) fn for_restart(arguments: &[String]) -> (Vec<String>, Vec<&str>) {
     let (mut kept, mut dropped) = (Vec::new(), Vec::new());
-    for (given, own) in all(arguments) {
-        if NOT_AGAIN.contains(&given.name) {
-            dropped.push(given.name);
+    for (parsed, raw) in parse_all(arguments) {
+        if DROPPED_ON_RESTART.contains(&parsed.name) {
+            dropped.push(parsed.name);
         } else {
-            kept.extend_from_slice(own);
+            kept.extend_from_slice(raw);
         }
     }
     (kept, dropped)
 }
 
 /// The flags that Quorate ignores.
-pub(super) fn without_effect(arguments: &[String]) -> Vec<&str> {
-    let names = all(arguments).into_iter().map(|(given, _)| given.name);
+pub(super) fn ignored(arguments: &[String]) -> Vec<&str> {
+    let names = parse_all(arguments)
+        .into_iter()
+        .map(|(parsed, _)| parsed.name);
     names
-        .filter(|name| WITHOUT_EFFECT.contains(&name.trim_start_matches("experimental-")))
+        .filter(|name| IGNORED.contains(&name.trim_start_matches("experimental-")))
         .collect()
 }
 
 /// The flags that Quorate refuses, since they ask for etcd's v2 API or its proxy, which etcd 3.6 has not either.
-pub(super) fn refused(arguments: &[String]) -> Vec<&str> {
-    let is_refused = |given: &Given<'_>| match (given.name, given.value) {
+pub(super) fn rejected(arguments: &[String]) -> Vec<&str> {
+    let is_rejected = |parsed: &Flag<'_>| match (parsed.name, parsed.value) {
         ("enable-v2", value) => {
             !matches!(value, Some("false" | "f" | "F" | "0" | "FALSE" | "False"))
         }
@@ -110,8 +112,11 @@ pub(super) fn refused(arguments: &[String]) -> Vec<&str> {
         ("proxy", value) => value.is_some_and(|value| !value.is_empty() && value != "off"),
         _ => false,
     };
-    let flags = all(arguments).into_iter().map(|(given, _)| given);
-    flags.filter(is_refused).map(|given| given.name).collect()
+    let flags = parse_all(arguments).into_iter().map(|(parsed, _)| parsed);
+    flags
+        .filter(is_rejected)
+        .map(|parsed| parsed.name)
+        .collect()
 }
 
 #[cfg(test)]
@@ -126,37 +131,37 @@ mod tests {
     }
 
     #[test]
-    fn flags_without_effect_are_those_of_the_manual() {
-        let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/compatibility.md");
-        let page = std::fs::read_to_string(page).expect("the page is there");
-        let (_, table) = page.split_once("<!-- flags -->").expect("a table");
+    fn ignored_flags_match_the_documentation() {
+        let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/compatibility.md");
+        let docs = std::fs::read_to_string(docs).expect("the page is there");
+        let (_, table) = docs.split_once("<!-- flags -->").expect("a table");
         let (table, _) = table.split_once("<!-- end -->").expect("its end");
         let names = table.split("`--").skip(1);
         let names: BTreeSet<_> = names.filter_map(|text| text.split('`').next()).collect();
-        let ours = WITHOUT_EFFECT
+        let ours = IGNORED
             .into_iter()
             .filter(|name| !name.starts_with("experimental-"));
         assert_eq!(ours.collect::<BTreeSet<_>>(), names);
     }
 
     #[test]
-    fn flags_are_found_however_they_are_written() {
+    fn flags_are_recognized_in_every_syntax() {
         let line = arguments(
             "--name m1 -snapshot-count=5 --enable-v2 --force-new-cluster --experimental-compaction-batch-limit 7 \
              --proxy off --discovery https://example.com/1 --listen-client-urls http://127.0.0.1:1",
         );
         assert_eq!(
-            without_effect(&line),
+            ignored(&line),
             ["snapshot-count", "experimental-compaction-batch-limit"]
         );
-        assert_eq!(refused(&line), ["enable-v2"]);
-        let (kept, dropped) = again(&line);
+        assert_eq!(rejected(&line), ["enable-v2"]);
+        let (kept, dropped) = for_restart(&line);
         assert_eq!(dropped, ["force-new-cluster", "discovery"]);
         assert_eq!(
             kept.join(" "),
             "--name m1 -snapshot-count=5 --enable-v2 --experimental-compaction-batch-limit 7 --proxy off \
              --listen-client-urls http://127.0.0.1:1"
         );
-        assert_eq!(refused(&arguments("--enable-v2=false")), [""; 0]);
+        assert_eq!(rejected(&arguments("--enable-v2=false")), [""; 0]);
     }
 }

@@ -17,12 +17,12 @@ mod text;
 use futures_util::future::join_all;
 use serde::Serialize;
 
-use super::causes::{self, Cause};
+use super::diagnosis::{self, Finding};
 use super::health::{self, Member};
-use super::{failed, say};
+use super::{print, silent_failure};
 use crate::commands::endpoint;
 use crate::failure::Failure;
-use crate::globals::{Context, Patience};
+use crate::globals::{CallTimeout, Context};
 use crate::output::Format;
 use facts::Facts;
 use obstacles::Obstacle;
@@ -30,14 +30,14 @@ use plan::{Planner, Step};
 
 /// A member of the cluster, and what it has answered.
 #[derive(Debug)]
-struct Seen {
+struct InspectedMember {
     id: u64,
     /// Empty until it has started.
     name: String,
     endpoint: String,
-    answer: Result<Facts, ()>,
+    facts: Result<Facts, ()>,
     /// What is wrong with it, in the words of `check health`.
-    causes: Vec<Cause>,
+    findings: Vec<Finding>,
 }
 
 /// All that is printed.
@@ -48,7 +48,7 @@ struct Report {
     cluster_version: Option<String>,
     /// Whether users have to log in; `None` if no member says it.
     auth: Option<bool>,
-    members: Vec<Shown>,
+    members: Vec<MemberSummary>,
     obstacles: Vec<Obstacle>,
     /// Predictions for the data of etcd 3.5 and older.
     outcome: Vec<String>,
@@ -58,7 +58,7 @@ struct Report {
 
 /// A member as it is shown.
 #[derive(Debug, Serialize)]
-struct Shown {
+struct MemberSummary {
     name: String,
     id: String,
     endpoint: String,
@@ -73,86 +73,93 @@ struct Shown {
 }
 
 pub(super) async fn run(context: &Context) -> Result<(), Failure> {
-    let session = context.open(Patience::Short).await?;
+    let session = context.open(CallTimeout::FromFlag).await?;
     let members = health::members(&session.client).await?;
-    let now = health::now();
-    let (seen, auth) = tokio::join!(
-        join_all(members.iter().map(|member| see(member, now))),
+    let now = health::unix_now();
+    let (inspected, auth) = tokio::join!(
+        join_all(members.iter().map(|member| inspect(member, now))),
         session.client.auth_status(Default::default()),
     );
     let auth = auth.ok().map(|status| status.enabled);
-    let report = Report::new(&seen, auth, &context.access());
+    let report = Report::new(&inspected, auth, &context.connection_flags());
     if session.printer.format == Format::Json {
         let text = serde_json::to_string(&report).expect("it is plain data");
-        say(&format!("{text}\n"))?;
+        print(&format!("{text}\n"))?;
     } else {
-        say(&text::of(&report))?;
+        print(&text::render(&report))?;
     }
-    if report.ready { Ok(()) } else { Err(failed()) }
+    if report.ready {
+        Ok(())
+    } else {
+        Err(silent_failure())
+    }
 }
 
-async fn see(member: &Member, now: i64) -> Seen {
-    let asked = health::ask(member).await;
-    let (answer, causes) = match (&asked, &member.client) {
-        (Ok(answers), Ok(client)) => {
+async fn inspect(member: &Member, now: i64) -> InspectedMember {
+    let fetched = health::fetch_state(member).await;
+    let (facts, findings) = match (&fetched, &member.client) {
+        (Ok(state), Ok(client)) => {
             // How far it is behind matters only when another one stops, and each step waits for that.
-            let causes = causes::of_member(answers, 0, now);
-            (Ok(Facts::ask(client, answers).await), causes)
+            let findings = diagnosis::diagnose_member(state, 0, now);
+            (Ok(Facts::fetch(client, state).await), findings)
         }
-        (Err(error), _) | (_, Err(error)) => (Err(()), vec![causes::of_silence(error, member.id)]),
+        (Err(error), _) | (_, Err(error)) => (
+            Err(()),
+            vec![diagnosis::diagnose_unreachable(error, member.id)],
+        ),
     };
-    Seen {
+    InspectedMember {
         id: member.id,
         name: member.name.clone(),
         endpoint: member
             .client
             .as_ref()
             .map_or_else(|_| String::new(), endpoint::name),
-        answer,
-        causes,
+        facts,
+        findings,
     }
 }
 
 impl Report {
-    fn new(members: &[Seen], auth: Option<bool>, access: &[String]) -> Self {
+    fn new(members: &[InspectedMember], auth: Option<bool>, connection_flags: &[String]) -> Self {
         let obstacles = obstacles::find(members);
         let ready = !obstacles.iter().any(|obstacle| obstacle.blocks);
-        let planner = Planner::new(members, access);
+        let planner = Planner::new(members, connection_flags);
         let known = members
             .iter()
-            .filter_map(|member| member.answer.as_ref().ok());
+            .filter_map(|member| member.facts.as_ref().ok());
         Self {
             ready,
             cluster_version: known
                 .filter_map(|facts| facts.cluster_version.clone())
                 .next(),
             auth,
-            members: members.iter().map(Seen::show).collect(),
+            members: members.iter().map(InspectedMember::summary).collect(),
             obstacles,
             outcome: outcome::predict(members),
-            there: planner.there(),
-            back: planner.back(),
+            there: planner.migration(),
+            back: planner.rollback(),
         }
     }
 }
 
-impl Seen {
+impl InspectedMember {
     fn is_leader(&self) -> bool {
-        let answer = self.answer.as_ref();
-        answer.is_ok_and(|facts| facts.status.leader == self.id)
+        let result = self.facts.as_ref();
+        result.is_ok_and(|facts| facts.status.leader == self.id)
     }
 
     fn is_learner(&self) -> bool {
-        let answer = self.answer.as_ref();
-        answer.is_ok_and(|facts| facts.status.is_learner)
+        let result = self.facts.as_ref();
+        result.is_ok_and(|facts| facts.status.is_learner)
     }
 
     fn is_quorate(&self) -> bool {
-        self.answer.as_ref().is_ok_and(|facts| facts.is_quorate)
+        self.facts.as_ref().is_ok_and(|facts| facts.is_quorate)
     }
 
     /// What it is called, or its id until it has a name.
-    fn title(&self) -> String {
+    fn display_name(&self) -> String {
         if self.name.is_empty() {
             format!("{:x}", self.id)
         } else {
@@ -160,8 +167,8 @@ impl Seen {
         }
     }
 
-    fn show(&self) -> Shown {
-        let facts = self.answer.as_ref().ok();
+    fn summary(&self) -> MemberSummary {
+        let facts = self.facts.as_ref().ok();
         let role = match facts {
             None => "unknown",
             Some(_) if self.is_leader() => "leader",
@@ -169,8 +176,8 @@ impl Seen {
             Some(_) => "follower",
         };
         let status = facts.map(|facts| &facts.status);
-        Shown {
-            name: self.title(),
+        MemberSummary {
+            name: self.display_name(),
             id: format!("{:x}", self.id),
             endpoint: self.endpoint.clone(),
             role,

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_etcd_cli::table::size;
 use serde::Serialize;
 
-use super::Seen;
+use super::InspectedMember;
 use super::facts::major_minor;
 use super::flags;
 
@@ -13,7 +13,7 @@ use super::flags;
 const DATA_BYTES_MAX: i64 = 8 << 30;
 
 /// The minor versions of etcd 3 whose members and data Quorate takes over.
-const MINORS: std::ops::RangeInclusive<u64> = 5..=7;
+const SUPPORTED_MINORS: std::ops::RangeInclusive<u64> = 5..=7;
 
 /// Something in the way, or good to know.
 #[derive(Debug, PartialEq, Eq, Serialize)]
@@ -31,40 +31,51 @@ pub(super) struct Obstacle {
 struct Notes(BTreeMap<(bool, String, String), Vec<String>>);
 
 impl Notes {
-    fn add(&mut self, member: &Seen, blocks: bool, what: impl Into<String>, remedy: &str) {
+    fn add(
+        &mut self,
+        member: &InspectedMember,
+        blocks: bool,
+        problem: impl Into<String>,
+        remedy: &str,
+    ) {
         // What blocks comes first.
-        let key = (!blocks, what.into(), remedy.to_owned());
-        self.0.entry(key).or_default().push(member.title());
+        let key = (!blocks, problem.into(), remedy.to_owned());
+        self.0.entry(key).or_default().push(member.display_name());
     }
 
-    fn add_for_all(&mut self, blocks: bool, what: impl Into<String>, remedy: &str) {
-        let key = (!blocks, what.into(), remedy.to_owned());
+    fn add_for_cluster(&mut self, blocks: bool, problem: impl Into<String>, remedy: &str) {
+        let key = (!blocks, problem.into(), remedy.to_owned());
         self.0.entry(key).or_default();
     }
 }
 
 /// All that is found in what the members say.
-pub(super) fn find(members: &[Seen]) -> Vec<Obstacle> {
+pub(super) fn find(members: &[InspectedMember]) -> Vec<Obstacle> {
     let mut notes = Notes::default();
     for member in members {
-        of_member(member, &mut notes);
+        check_member(member, &mut notes);
     }
-    of_cluster(members, &mut notes);
+    check_cluster(members, &mut notes);
     let notes = notes.0.into_iter();
-    let notes = notes.map(|((is_remark, what, remedy), members)| Obstacle {
+    let notes = notes.map(|((is_advisory, problem, remedy), members)| Obstacle {
         members,
-        what,
+        what: problem,
         remedy,
-        blocks: !is_remark,
+        blocks: !is_advisory,
     });
     notes.collect()
 }
 
-fn of_member(member: &Seen, notes: &mut Notes) {
-    for cause in &member.causes {
-        notes.add(member, cause.is_grave, &cause.what, &cause.remedy);
+fn check_member(member: &InspectedMember, notes: &mut Notes) {
+    for finding in &member.findings {
+        notes.add(
+            member,
+            finding.is_critical,
+            &finding.problem,
+            &finding.remedy,
+        );
     }
-    let Ok(facts) = &member.answer else { return };
+    let Ok(facts) = &member.facts else { return };
     if facts.is_quorate {
         return;
     }
@@ -80,8 +91,8 @@ fn of_member(member: &Seen, notes: &mut Notes) {
     }
     let version = &facts.status.version;
     match facts.version() {
-        Some((3, minor)) if MINORS.contains(&minor) => {}
-        Some(newer) if newer > (3, *MINORS.end()) => notes.add(
+        Some((3, minor)) if SUPPORTED_MINORS.contains(&minor) => {}
+        Some(newer) if newer > (3, *SUPPORTED_MINORS.end()) => notes.add(
             member,
             true,
             format!("etcd {version} is too new"),
@@ -122,7 +133,7 @@ fn of_member(member: &Seen, notes: &mut Notes) {
              etcd",
         );
     };
-    for flag in flags::refused(arguments) {
+    for flag in flags::rejected(arguments) {
         notes.add(
             member,
             true,
@@ -136,36 +147,36 @@ fn of_member(member: &Seen, notes: &mut Notes) {
         let names: Vec<_> = names.iter().map(|name| format!("--{name}")).collect();
         names.join(", ")
     };
-    let (_, dropped) = flags::again(arguments);
+    let (_, dropped) = flags::for_restart(arguments);
     if !dropped.is_empty() {
-        let what = format!(
+        let problem = format!(
             "{} must not be passed when the member restarts",
             listed(dropped)
         );
         notes.add(
             member,
             false,
-            what,
+            problem,
             "remove from the service configuration, as the commands below do",
         );
     }
-    let idle = flags::without_effect(arguments);
-    if !idle.is_empty() {
-        let what = format!("Quorate accepts but ignores {}", listed(idle));
+    let ignored = flags::ignored(arguments);
+    if !ignored.is_empty() {
+        let problem = format!("Quorate accepts but ignores {}", listed(ignored));
         notes.add(
             member,
             false,
-            what,
+            problem,
             "none needed; see docs/reference/compatibility.md",
         );
     }
 }
 
-fn of_cluster(members: &[Seen], notes: &mut Notes) {
+fn check_cluster(members: &[InspectedMember], notes: &mut Notes) {
     let known = || {
         members
             .iter()
-            .filter_map(|member| member.answer.as_ref().ok())
+            .filter_map(|member| member.facts.as_ref().ok())
     };
     let mut versions: Vec<_> = known()
         .filter(|facts| !facts.is_quorate)
@@ -174,7 +185,7 @@ fn of_cluster(members: &[Seen], notes: &mut Notes) {
     versions.sort_unstable();
     versions.dedup();
     if let [lowest, .., highest] = versions[..] {
-        notes.add_for_all(
+        notes.add_for_cluster(
             true,
             format!(
                 "the cluster mixes etcd {}.{} and {}.{}",
@@ -193,7 +204,7 @@ fn of_cluster(members: &[Seen], notes: &mut Notes) {
             .iter()
             .any(|version| Some(*version) != major_minor(&target))
     {
-        notes.add_for_all(
+        notes.add_for_cluster(
             true,
             format!("a downgrade to {target} is in progress"),
             "finish the downgrade, or run `quoratectl downgrade cancel`",
@@ -201,7 +212,7 @@ fn of_cluster(members: &[Seen], notes: &mut Notes) {
     }
     let views: BTreeSet<_> = known().filter_map(|it| it.membership.as_ref()).collect();
     if views.len() > 1 {
-        notes.add_for_all(
+        notes.add_for_cluster(
             true,
             "the members disagree about the membership",
             "wait for any membership change to complete; otherwise compare `quoratectl member \
@@ -210,7 +221,7 @@ fn of_cluster(members: &[Seen], notes: &mut Notes) {
     }
     let auth_revisions: BTreeSet<_> = known().filter_map(|it| it.auth_revision).collect();
     if auth_revisions.len() > 1 {
-        notes.add_for_all(
+        notes.add_for_cluster(
             false,
             "the members have different auth revisions, so with auth enabled they may reject \
              different writes",
@@ -219,7 +230,7 @@ fn of_cluster(members: &[Seen], notes: &mut Notes) {
     }
     let voters = members.iter().filter(|member| !member.is_learner()).count();
     if voters < 3 {
-        notes.add_for_all(
+        notes.add_for_cluster(
             false,
             format!(
                 "with only {voters} voting member(s), the cluster is unavailable while one \

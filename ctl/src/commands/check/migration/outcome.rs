@@ -6,15 +6,15 @@
 
 use std::collections::BTreeSet;
 
-use super::Seen;
+use super::InspectedMember;
 use super::facts::Facts;
 
 /// Enough top-level v2 keys to recognize their owner.
 const V2_KEYS_SHOWN: usize = 20;
 
 /// One sentence per prediction; none if no member runs etcd 3.5 or older.
-pub(super) fn predict(members: &[Seen]) -> Vec<String> {
-    let known = members.iter().filter_map(|it| it.answer.as_ref().ok());
+pub(super) fn predict(members: &[InspectedMember]) -> Vec<String> {
+    let known = members.iter().filter_map(|it| it.facts.as_ref().ok());
     let old: Vec<_> = known
         .filter(|facts| facts.version().is_some_and(|version| version <= (3, 5)))
         .collect();
@@ -31,15 +31,16 @@ pub(super) fn predict(members: &[Seen]) -> Vec<String> {
     ]
 }
 
-fn membership(members: &[Seen]) -> String {
+fn membership(members: &[InspectedMember]) -> String {
     // A member that does not respond has a role only in the lists of the others.
-    let known = members.iter().filter_map(|it| it.answer.as_ref().ok());
+    let known = members.iter().filter_map(|it| it.facts.as_ref().ok());
     let listed = known.filter_map(|it| it.membership.as_ref()).next();
-    let role =
-        |it: &Seen| it.is_learner() || listed.is_some_and(|list| list.get(&it.id) == Some(&true));
+    let role = |it: &InspectedMember| {
+        it.is_learner() || listed.is_some_and(|list| list.get(&it.id) == Some(&true))
+    };
     let names = |is_learner: bool| {
         let members = members.iter().filter(|it| role(it) == is_learner);
-        let names: Vec<_> = members.map(Seen::title).collect();
+        let names: Vec<_> = members.map(InspectedMember::display_name).collect();
         match names.is_empty() {
             true => "none".to_owned(),
             false => names.join(", "),

@@ -4,37 +4,37 @@
 
 use serde::Serialize;
 
-use super::Seen;
+use super::InspectedMember;
 use super::flags;
 use crate::cobra::NAME;
 
 /// The version of etcd that Quorate equals, to which members can go back as they are.
-const OWN: (u64, u64) = (3, 7);
+const COMPATIBLE_VERSION: (u64, u64) = (3, 7);
 
 /// To older ones the cluster's version goes down first, one minor version at a time: the first of these steps is made
 /// with Quorate, the next with the etcd that was reached. Each has the program, the version and what tells that all
 /// members have it on their disks.
-const DOWN: [Level; 2] = [
-    Level {
+const DOWNGRADES: [Downgrade; 2] = [
+    Downgrade {
         minor: 6,
-        program: "etcd-3.6",
+        binary: "etcd-3.6",
         target: "3.6",
-        shows: r#""storageVersion":"3.6.0""#,
+        expected_output: r#""storageVersion":"3.6.0""#,
     },
-    Level {
+    Downgrade {
         minor: 5,
-        program: "etcd-3.5",
+        binary: "etcd-3.5",
         target: "3.5",
-        shows: r#""storageVersion":"3.5.0""#,
+        expected_output: r#""storageVersion":"3.5.0""#,
     },
 ];
 
 #[derive(Clone, Copy, Debug)]
-struct Level {
+struct Downgrade {
     minor: u64,
-    program: &'static str,
+    binary: &'static str,
     target: &'static str,
-    shows: &'static str,
+    expected_output: &'static str,
 }
 
 /// One thing to do.
@@ -43,7 +43,7 @@ pub(super) struct Step {
     /// On whose machine; empty if it does not matter.
     pub(super) member: String,
     #[serde(rename = "do")]
-    pub(super) act: Act,
+    pub(super) act: Action,
     /// Program and arguments.
     pub(super) command: Vec<String>,
     /// What the output must have for each member before the next step.
@@ -54,7 +54,7 @@ pub(super) struct Step {
 /// How a step is done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Act {
+pub(super) enum Action {
     /// Run the command once.
     Run,
     /// Repeat the command until it succeeds.
@@ -69,119 +69,125 @@ pub(super) enum Act {
 #[derive(Debug)]
 pub(super) struct Planner<'a> {
     /// Members in the order in which they move: learners, followers, the leader.
-    order: Vec<&'a Seen>,
+    order: Vec<&'a InspectedMember>,
     /// Flags by which commands reach the servers.
-    access: &'a [String],
+    connection_flags: &'a [String],
 }
 
 impl<'a> Planner<'a> {
-    pub(super) fn new(members: &'a [Seen], access: &'a [String]) -> Self {
+    pub(super) fn new(members: &'a [InspectedMember], connection_flags: &'a [String]) -> Self {
         let mut order: Vec<_> = members.iter().collect();
         order.sort_by_key(|member| (member.is_leader(), !member.is_learner()));
-        Self { order, access }
+        Self {
+            order,
+            connection_flags,
+        }
     }
 
     /// From etcd to Quorate; empty if all members have moved.
-    pub(super) fn there(&self) -> Vec<Step> {
-        let moving = self.order.iter().filter(|member| !member.is_quorate());
-        let steps = moving.flat_map(|member| self.replace(member, "quorate"));
+    pub(super) fn migration(&self) -> Vec<Step> {
+        let pending = self.order.iter().filter(|member| !member.is_quorate());
+        let steps = pending.flat_map(|member| self.replace(member, "quorate"));
         let mut steps: Vec<_> = steps.collect();
         if !steps.is_empty() {
             steps.splice(0..0, self.back_up("before-quorate.db"));
-            steps.push(self.compare());
+            steps.push(self.compare_hashes());
         }
         steps
     }
 
     /// From Quorate to etcd, as if all members had moved.
-    pub(super) fn back(&self) -> Vec<Step> {
+    pub(super) fn rollback(&self) -> Vec<Step> {
         let mut steps = self.back_up("before-etcd.db");
-        let (_, origin) = self.origin();
-        let levels = DOWN.iter().filter(|level| level.minor >= origin);
-        for level in levels.clone() {
-            steps.extend(self.lower(level));
-            let is_last = level.minor == origin;
+        let (_, origin) = self.original_version();
+        let downgrades = DOWNGRADES
+            .iter()
+            .filter(|downgrade| downgrade.minor >= origin);
+        for downgrade in downgrades.clone() {
+            steps.extend(self.downgrade_steps(downgrade));
+            let is_last = downgrade.minor == origin;
             steps.extend(self.replace_all(|member| match is_last {
-                true => etcd_of(member).unwrap_or(level.program),
-                false => level.program,
+                true => etcd_binary(member).unwrap_or(downgrade.binary),
+                false => downgrade.binary,
             }));
         }
-        if levels.count() == 0 {
-            steps.extend(self.replace_all(|member| etcd_of(member).unwrap_or("etcd")));
+        if downgrades.count() == 0 {
+            steps.extend(self.replace_all(|member| etcd_binary(member).unwrap_or("etcd")));
         }
-        steps.push(self.compare());
+        steps.push(self.compare_hashes());
         steps
     }
 
     /// The version that the cluster came from, as far as it can still be seen.
-    pub(super) fn origin(&self) -> (u64, u64) {
+    pub(super) fn original_version(&self) -> (u64, u64) {
         let known = self
             .order
             .iter()
-            .filter_map(|member| member.answer.as_ref().ok());
+            .filter_map(|member| member.facts.as_ref().ok());
         let etcds = known.filter(|facts| !facts.is_quorate);
         etcds
             .filter_map(|facts| facts.version())
             .min()
-            .unwrap_or(OWN)
+            .unwrap_or(COMPATIBLE_VERSION)
     }
 
     fn back_up(&self, file: &str) -> Vec<Step> {
         let Some(member) = self.voters().next() else {
             return Vec::new();
         };
-        let save = self.control(&member.endpoint, &["snapshot", "save", file]);
-        vec![Step::new("", Act::Run, save)]
+        let save = self.ctl_command(&member.endpoint, &["snapshot", "save", file]);
+        vec![Step::new("", Action::Run, save)]
     }
 
     /// Takes the cluster's version down, so that an older etcd can join. It is refused until the version has come up to
     /// that of the members.
-    fn lower(&self, level: &Level) -> Vec<Step> {
+    fn downgrade_steps(&self, downgrade: &Downgrade) -> Vec<Step> {
         let all = self.all_endpoints();
-        let enable = self.control(&all, &["downgrade", "enable", level.target]);
-        let status = self.control(&all, &["endpoint", "status", "-w", "json"]);
+        let enable = self.ctl_command(&all, &["downgrade", "enable", downgrade.target]);
+        let status = self.ctl_command(&all, &["endpoint", "status", "-w", "json"]);
         vec![
-            Step::new("", Act::Await, enable),
+            Step::new("", Action::Await, enable),
             Step {
-                shows: Some(level.shows),
-                ..Step::new("", Act::Await, status)
+                shows: Some(downgrade.expected_output),
+                ..Step::new("", Action::Await, status)
             },
         ]
     }
 
-    fn replace_all<'b>(&'b self, program: impl Fn(&'b Seen) -> &'b str) -> Vec<Step> {
+    fn replace_all<'b>(&'b self, binary: impl Fn(&'b InspectedMember) -> &'b str) -> Vec<Step> {
         let members = self.order.iter().copied();
         members
-            .flat_map(|member| self.replace(member, program(member)))
+            .flat_map(|member| self.replace(member, binary(member)))
             .collect()
     }
 
-    fn replace(&self, member: &Seen, program: &str) -> Vec<Step> {
-        let known = member.answer.as_ref().ok();
+    fn replace(&self, member: &InspectedMember, binary: &str) -> Vec<Step> {
+        let known = member.facts.as_ref().ok();
         let line = known.and_then(|facts| facts.command_line.as_deref());
-        let (arguments, _) = flags::again(line.and_then(|line| line.get(1..)).unwrap_or_default());
-        let command = [program.to_owned()].into_iter().chain(arguments).collect();
+        let (arguments, _) =
+            flags::for_restart(line.and_then(|line| line.get(1..)).unwrap_or_default());
+        let command = [binary.to_owned()].into_iter().chain(arguments).collect();
         let probe = if member.is_learner() {
             "status"
         } else {
             "health"
         };
-        let health = self.control(&member.endpoint, &["endpoint", probe]);
+        let health = self.ctl_command(&member.endpoint, &["endpoint", probe]);
         vec![
-            Step::new(&member.title(), Act::Stop, Vec::new()),
-            Step::new(&member.title(), Act::Start, command),
-            Step::new("", Act::Await, health),
+            Step::new(&member.display_name(), Action::Stop, Vec::new()),
+            Step::new(&member.display_name(), Action::Start, command),
+            Step::new("", Action::Await, health),
         ]
     }
 
     /// Whether all members have the same data.
-    fn compare(&self) -> Step {
-        let hashes = self.control(&self.all_endpoints(), &["endpoint", "hashkv"]);
-        Step::new("", Act::Run, hashes)
+    fn compare_hashes(&self) -> Step {
+        let hashes = self.ctl_command(&self.all_endpoints(), &["endpoint", "hashkv"]);
+        Step::new("", Action::Run, hashes)
     }
 
     /// Learners reject every request of the plan except `endpoint status`.
-    fn voters(&self) -> impl Iterator<Item = &&'a Seen> {
+    fn voters(&self) -> impl Iterator<Item = &&'a InspectedMember> {
         self.order.iter().filter(|member| !member.is_learner())
     }
 
@@ -190,20 +196,20 @@ impl<'a> Planner<'a> {
         endpoints.collect::<Vec<_>>().join(",")
     }
 
-    fn control(&self, endpoints: &str, words: &[&str]) -> Vec<String> {
+    fn ctl_command(&self, endpoints: &str, words: &[&str]) -> Vec<String> {
         let words = words.iter().map(|word| (*word).to_owned());
         [NAME, "--endpoints", endpoints]
             .map(str::to_owned)
             .into_iter()
-            .chain(self.access.iter().cloned())
+            .chain(self.connection_flags.iter().cloned())
             .chain(words)
             .collect()
     }
 }
 
 /// The program that a member runs as long as it has not moved, if it shows that.
-fn etcd_of(member: &Seen) -> Option<&str> {
-    let facts = member.answer.as_ref().ok()?;
+fn etcd_binary(member: &InspectedMember) -> Option<&str> {
+    let facts = member.facts.as_ref().ok()?;
     let line = facts.command_line.as_deref()?;
     line.first()
         .filter(|_| !facts.is_quorate)
@@ -211,7 +217,7 @@ fn etcd_of(member: &Seen) -> Option<&str> {
 }
 
 impl Step {
-    fn new(member: &str, act: Act, command: Vec<String>) -> Self {
+    fn new(member: &str, act: Action, command: Vec<String>) -> Self {
         Self {
             member: member.to_owned(),
             act,
@@ -221,13 +227,13 @@ impl Step {
     }
 
     /// The command as a shell takes it.
-    pub(super) fn line(&self) -> String {
-        let words = self.command.iter().map(|word| quoted(word));
+    pub(super) fn shell_command(&self) -> String {
+        let words = self.command.iter().map(|word| shell_quote(word));
         words.collect::<Vec<_>>().join(" ")
     }
 }
 
-fn quoted(word: &str) -> String {
+fn shell_quote(word: &str) -> String {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_=+:/.,@".contains(&byte);
     if !word.is_empty() && word.bytes().all(is_plain) {
         return word.to_owned();

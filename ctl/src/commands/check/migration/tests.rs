@@ -4,11 +4,11 @@ use expect_test::{Expect, expect};
 use quorate_proto::etcdserverpb as pb;
 
 use super::*;
-use crate::commands::check::causes::Answers;
+use crate::commands::check::diagnosis::MemberState;
 
 /// A member that answers; the first one leads.
-fn member(id: u64, version: &str, flags: &str) -> Seen {
-    let answers = Answers {
+fn member(id: u64, version: &str, flags: &str) -> InspectedMember {
+    let state = MemberState {
         status: pb::StatusResponse {
             version: version.to_owned(),
             leader: 1,
@@ -24,37 +24,37 @@ fn member(id: u64, version: &str, flags: &str) -> Seen {
         words.join(",")
     );
     let versions = format!(r#"{{"etcdcluster":"{}.0"}}"#, &version[..3]);
-    Seen {
+    InspectedMember {
         id,
         name: format!("m{id}"),
         endpoint: format!("http://10.0.0.{id}:2379"),
-        causes: causes::of_member(&answers, 0, 0),
-        answer: Ok(Facts::read(&answers, &versions, &variables)),
+        findings: diagnosis::diagnose_member(&state, 0, 0),
+        facts: Ok(Facts::parse(&state, &versions, &variables)),
     }
 }
 
-fn cluster(version: &str) -> Vec<Seen> {
+fn cluster(version: &str) -> Vec<InspectedMember> {
     let member = |id| member(id, version, "--data-dir=/var/lib/etcd");
     (1..=3).map(member).collect()
 }
 
-fn silent(id: u64) -> Seen {
-    Seen {
-        answer: Err(()),
-        causes: vec![causes::of_silence("connection refused", id)],
+fn unreachable_member(id: u64) -> InspectedMember {
+    InspectedMember {
+        facts: Err(()),
+        findings: vec![diagnosis::diagnose_unreachable("connection refused", id)],
         ..member(id, "3.7.4", "--data-dir=a")
     }
 }
 
-fn quorate(mut member: Seen) -> Seen {
-    if let Ok(facts) = &mut member.answer {
+fn quorate(mut member: InspectedMember) -> InspectedMember {
+    if let Ok(facts) = &mut member.facts {
         facts.is_quorate = true;
     }
     member
 }
 
 /// What blocks a move, a line each.
-fn blocked(members: &[Seen], expected: Expect) {
+fn assert_blockers(members: &[InspectedMember], expected: Expect) {
     let report = Report::new(members, None, &[]);
     let blocking = report.obstacles.iter().filter(|obstacle| obstacle.blocks);
     let lines: Vec<_> = blocking
@@ -65,7 +65,7 @@ fn blocked(members: &[Seen], expected: Expect) {
 }
 
 #[test]
-fn a_healthy_cluster_gets_its_plan_there_and_back() {
+fn healthy_cluster_gets_migration_and_rollback_steps() {
     let access = ["--cacert=/etc/ca file.pem".to_owned()];
     let report = Report::new(&cluster("3.7.4"), Some(false), &access);
     expect![[r#"
@@ -101,18 +101,19 @@ fn a_healthy_cluster_gets_its_plan_there_and_back() {
                /usr/bin/etcd --name m1 --data-dir=/var/lib/etcd
              repeat until it succeeds: quoratectl --endpoints http://10.0.0.1:2379 '--cacert=/etc/ca file.pem' endpoint health
           5. quoratectl --endpoints http://10.0.0.2:2379,http://10.0.0.3:2379,http://10.0.0.1:2379 '--cacert=/etc/ca file.pem' endpoint hashkv
-    "#]].assert_eq(&text::of(&report));
+    "#]].assert_eq(&text::render(&report));
 }
 
 #[test]
-fn the_way_back_to_older_versions_goes_down_step_by_step() {
+fn rollback_downgrades_one_minor_version_at_a_time() {
     let back = |version| {
         let report = Report::new(&cluster(version), None, &[]);
-        let starts_or_lowers = report.back.iter().filter(|step| {
-            step.act == plan::Act::Start && step.member == "m1" || step.line().contains("downgrade")
+        let starts_and_downgrades = report.back.iter().filter(|step| {
+            step.act == plan::Action::Start && step.member == "m1"
+                || step.shell_command().contains("downgrade")
         });
-        let lines = starts_or_lowers.map(|step| {
-            let words = step.line();
+        let lines = starts_and_downgrades.map(|step| {
+            let words = step.shell_command();
             words.replace(
                 "http://10.0.0.2:2379,http://10.0.0.3:2379,http://10.0.0.1:2379",
                 "ALL",
@@ -133,33 +134,36 @@ fn the_way_back_to_older_versions_goes_down_step_by_step() {
 }
 
 #[test]
-fn whatever_is_in_the_way_is_named() {
-    blocked(&cluster("3.5.36"), expect![""]);
-    blocked(
+fn blockers_are_reported() {
+    assert_blockers(&cluster("3.5.36"), expect![""]);
+    assert_blockers(
         &cluster("3.4.23"),
         expect!["m1,m2,m3: etcd 3.4.23 is too old"],
     );
-    blocked(
+    assert_blockers(
         &cluster("3.8.0"),
         expect!["m1,m2,m3: etcd 3.8.0 is too new"],
     );
     let mut mixed = cluster("3.6.17");
     mixed[2] = member(3, "3.7.4", "--name m3");
-    blocked(&mixed, expect![": the cluster mixes etcd 3.6 and 3.7"]);
-    let mut partly_away = cluster("3.7.4");
-    partly_away[1] = silent(2);
-    blocked(&partly_away, expect!["m2: unreachable: connection refused"]);
+    assert_blockers(&mixed, expect![": the cluster mixes etcd 3.6 and 3.7"]);
+    let mut one_unreachable = cluster("3.7.4");
+    one_unreachable[1] = unreachable_member(2);
+    assert_blockers(
+        &one_unreachable,
+        expect!["m2: unreachable: connection refused"],
+    );
     let mut old_api = cluster("3.5.36");
     old_api[0] = member(1, "3.5.36", "--enable-v2");
-    blocked(
+    assert_blockers(
         &old_api,
         expect![
             "m1: runs with --enable-v2, but Quorate, like etcd 3.6, has no v2 API and no v2 proxy"
         ],
     );
-    let mut troubled = cluster("3.7.4");
-    for member in &mut troubled {
-        let facts = member.answer.as_mut().expect("it answers");
+    let mut unhealthy = cluster("3.7.4");
+    for member in &mut unhealthy {
+        let facts = member.facts.as_mut().expect("it answers");
         facts.status.leader = 0;
         facts.status.errors = vec!["memberID:1 alarm:NOSPACE ".to_owned()];
         facts.status.db_size_in_use = 20 << 30;
@@ -167,14 +171,14 @@ fn whatever_is_in_the_way_is_named() {
             enabled: true,
             target_version: "3.6.0".to_owned(),
         });
-        let answers = Answers {
+        let state = MemberState {
             status: facts.status.clone(),
             metrics: None,
         };
-        member.causes = causes::of_member(&answers, 0, 0);
+        member.findings = diagnosis::diagnose_member(&state, 0, 0);
     }
-    blocked(
-        &troubled,
+    assert_blockers(
+        &unhealthy,
         expect![[r#"
         : a downgrade to 3.6.0 is in progress
         m1,m2,m3: has 22 GB of data, which is too much for Quorate to keep in memory
@@ -184,10 +188,10 @@ fn whatever_is_in_the_way_is_named() {
 }
 
 #[test]
-fn what_is_good_to_know_blocks_nothing() {
+fn advisory_notes_do_not_block() {
     let mut members = cluster("3.5.36");
     members.truncate(2);
-    let facts = members[1].answer.as_mut().expect("it answers");
+    let facts = members[1].facts.as_mut().expect("it answers");
     facts.status.is_learner = true;
     facts.command_line = None;
     members[0] = member(1, "3.5.36", "--snapshot-count 5 --force-new-cluster");
@@ -207,32 +211,35 @@ fn what_is_good_to_know_blocks_nothing() {
 }
 
 #[test]
-fn members_that_have_moved_stay() {
+fn migrated_members_are_skipped() {
     let mut members = cluster("3.6.17");
     members[1] = quorate(member(2, "3.7.4", "--data-dir=a"));
     members.push(member(4, "3.6.17", "--data-dir=a"));
     let report = Report::new(&members, None, &[]);
     assert!(report.ready, "{:?}", report.obstacles);
     let starts = report.there.iter();
-    let starts = starts.filter(|step| step.act == plan::Act::Start);
-    let moved: Vec<_> = starts.map(|step| step.member.as_str()).collect();
-    assert_eq!(moved, ["m3", "m4", "m1"]);
+    let starts = starts.filter(|step| step.act == plan::Action::Start);
+    let migrated: Vec<_> = starts.map(|step| step.member.as_str()).collect();
+    assert_eq!(migrated, ["m3", "m4", "m1"]);
     let all: Vec<_> = cluster("3.7.4").into_iter().map(quorate).collect();
     let report = Report::new(&all, None, &[]);
     assert!(report.ready && report.there.is_empty());
-    let back = report.back.iter().find(|step| step.act == plan::Act::Start);
+    let back = report
+        .back
+        .iter()
+        .find(|step| step.act == plan::Action::Start);
     assert_eq!(
-        back.expect("there is a way back").line(),
+        back.expect("there is a way back").shell_command(),
         "etcd --name m2 --data-dir=/var/lib/etcd"
     );
 }
 
 #[test]
-fn the_plan_asks_a_learner_only_for_its_status() {
+fn plan_sends_only_status_requests_to_learners() {
     let mut members = cluster("3.5.16");
-    members[2].answer.as_mut().unwrap().status.is_learner = true;
+    members[2].facts.as_mut().unwrap().status.is_learner = true;
     let report = Report::new(&members, None, &[]);
-    let lines = report.there.iter().map(Step::line);
+    let lines = report.there.iter().map(Step::shell_command);
     let lines: Vec<_> = lines.filter(|line| line.contains("10.0.0.3")).collect();
     assert_eq!(
         lines,
@@ -242,17 +249,17 @@ fn the_plan_asks_a_learner_only_for_its_status() {
 
 #[test]
 fn a_learner_that_never_started_is_predicted_to_be_a_learner() {
-    let mut members = vec![member(1, "3.5.16", "--data-dir=a"), silent(2)];
-    members[0].answer.as_mut().unwrap().membership = Some([(1, false), (2, true)].into());
-    let text = text::of(&Report::new(&members, None, &[]));
+    let mut members = vec![member(1, "3.5.16", "--data-dir=a"), unreachable_member(2)];
+    members[0].facts.as_mut().unwrap().membership = Some([(1, false), (2, true)].into());
+    let text = text::render(&Report::new(&members, None, &[]));
     assert!(text.contains("voters: m1; learners: m2."), "{text}");
 }
 
 #[test]
-fn the_membership_and_the_fate_of_v2_keys_are_predicted() {
+fn membership_and_dropped_v2_keys_are_predicted() {
     let mut members = cluster("3.5.16");
-    members[2].answer.as_mut().unwrap().status.is_learner = true;
-    let text = text::of(&Report::new(&members, None, &[]));
+    members[2].facts.as_mut().unwrap().status.is_learner = true;
+    let text = text::render(&Report::new(&members, None, &[]));
     assert!(text.contains("voters: m1, m2; learners: m3."), "{text}");
     assert!(text.contains("Any v2 keys will be dropped"), "{text}");
     for (body, expected) in [
@@ -263,8 +270,8 @@ fn the_membership_and_the_fate_of_v2_keys_are_predicted() {
         (r#"{"action":"get","node":{"dir":true}}"#, "No v2 keys"),
         ("404 page not found", "cannot be listed"),
     ] {
-        members[0].answer.as_mut().unwrap().v2_keys = facts::v2_keys(body);
-        let text = text::of(&Report::new(&members, None, &[]));
+        members[0].facts.as_mut().unwrap().v2_keys = facts::v2_keys(body);
+        let text = text::render(&Report::new(&members, None, &[]));
         assert!(text.contains(expected), "{text}");
     }
 }
@@ -273,14 +280,14 @@ fn the_membership_and_the_fate_of_v2_keys_are_predicted() {
 fn members_that_disagree_about_replicated_state_are_reported() {
     let mut members = cluster("3.5.16");
     for member in &mut members {
-        let facts = member.answer.as_mut().unwrap();
+        let facts = member.facts.as_mut().unwrap();
         facts.membership = Some([(1, false), (2, false), (3, member.id == 2)].into());
         facts.auth_revision = Some(member.id);
     }
-    blocked(
+    assert_blockers(
         &members,
         expect![": the members disagree about the membership"],
     );
-    let text = text::of(&Report::new(&members, None, &[]));
+    let text = text::render(&Report::new(&members, None, &[]));
     assert!(text.contains("different auth revisions"), "{text}");
 }

@@ -4,13 +4,13 @@ use std::fmt::Write as _;
 
 use quorate_etcd_cli::table::size;
 
-use super::plan::{Act, Step};
-use super::{Report, Shown};
+use super::plan::{Action, Step};
+use super::{MemberSummary, Report};
 
-pub(super) fn of(report: &Report) -> String {
+pub(super) fn render(report: &Report) -> String {
     let mut text = heading(report);
     for member in &report.members {
-        text += &line_of(member);
+        text += &member_line(member);
     }
     for (title, blocks) in [("Blockers", true), ("Notes", false)] {
         let found = report.obstacles.iter();
@@ -22,11 +22,11 @@ pub(super) fn of(report: &Report) -> String {
         }
         for obstacle in found {
             let members = match obstacle.members.join(", ") {
-                nobody if nobody.is_empty() => nobody,
+                none if none.is_empty() => none,
                 members => format!("{}: ", members.escape_debug()),
             };
-            let what = obstacle.what.escape_debug();
-            text += &format!("  {members}{what}\n    remedy: {}\n", obstacle.remedy);
+            let problem = obstacle.what.escape_debug();
+            text += &format!("  {members}{problem}\n    remedy: {}\n", obstacle.remedy);
         }
     }
     if !report.outcome.is_empty() {
@@ -66,8 +66,8 @@ fn heading(report: &Report) -> String {
     format!("{count} member(s), cluster version {version}, auth {auth}\n")
 }
 
-fn line_of(member: &Shown) -> String {
-    let Shown {
+fn member_line(member: &MemberSummary) -> String {
+    let MemberSummary {
         name,
         id,
         endpoint,
@@ -95,39 +95,41 @@ fn line_of(member: &Shown) -> String {
 }
 
 /// Numbered; what belongs to the exchange of one member has one number.
-fn steps(steps: &[Step], present: &str) -> String {
+fn steps(steps: &[Step], current_server: &str) -> String {
     let mut text = String::new();
     let mut number = 0;
-    let mut is_inside = false;
+    let mut continues_item = false;
     for step in steps {
-        if !is_inside {
+        if !continues_item {
             number += 1;
         }
-        let lead = match is_inside {
+        let prefix = match continues_item {
             true => "     ".to_owned(),
             false => format!("  {number}. "),
         };
-        let line = step.line();
+        let line = step.shell_command();
         text += &match step.act {
-            Act::Run => format!("{lead}{line}\n"),
-            Act::Stop => format!(
-                "{lead}{}: stop {present} (systemctl stop, or SIGTERM), then restart its service \
+            Action::Run => format!("{prefix}{line}\n"),
+            Action::Stop => format!(
+                "{prefix}{}: stop {current_server} (systemctl stop, or SIGTERM), then restart its service \
                  with this command:\n",
                 step.member.escape_debug()
             ),
-            Act::Start if step.command.len() == 1 => {
+            Action::Start if step.command.len() == 1 => {
                 format!(
-                    "{lead}  {line} (with the member's current flags, environment and \
+                    "{prefix}  {line} (with the member's current flags, environment and \
                      configuration files)\n"
                 )
             }
-            Act::Start => format!("{lead}  {line}\n"),
-            Act::Await => match step.shows {
-                Some(shown) => format!("{lead}repeat until every member shows {shown}: {line}\n"),
-                None => format!("{lead}repeat until it succeeds: {line}\n"),
+            Action::Start => format!("{prefix}  {line}\n"),
+            Action::Await => match step.shows {
+                Some(expected) => {
+                    format!("{prefix}repeat until every member shows {expected}: {line}\n")
+                }
+                None => format!("{prefix}repeat until it succeeds: {line}\n"),
             },
         };
-        is_inside = matches!(step.act, Act::Stop | Act::Start);
+        continues_item = matches!(step.act, Action::Stop | Action::Start);
     }
     text
 }

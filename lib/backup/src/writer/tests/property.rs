@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::world::{State, TICK_MS, World};
 use crate::timestamps::PRECISION;
 use crate::writer::Notice;
-use crate::{Moment, Refusal, Target};
+use crate::{Moment, RestoreError, RestorePoint};
 
 const RETENTION: Duration = Duration::from_secs(60);
 const FAULTY_SECONDS: i64 = 180;
@@ -19,7 +19,7 @@ const QUIET_SECONDS: i64 = 110;
 
 /// Rare cases: retention by a deposed leader, overlapping segments, and copies that continue a
 /// timeline which the original has left or shares.
-const RARE_SEEDS: [u64; 7] = [140, 274, 1199, 1227, 1619, 1897, 3206];
+const REGRESSION_SEEDS: [u64; 7] = [140, 274, 1199, 1227, 1619, 1897, 3206];
 
 struct Run {
     world: World,
@@ -30,8 +30,8 @@ struct Run {
     /// The largest error of a clock, in milliseconds.
     skew_max: i64,
     /// States that a leader has reported as backed up, and when.
-    promised: Vec<(State, i64)>,
-    seen: BTreeMap<&'static str, u32>,
+    reported_durable: Vec<(State, i64)>,
+    event_counts: BTreeMap<&'static str, u32>,
 }
 
 impl Run {
@@ -43,14 +43,14 @@ impl Run {
             has_clones: world.random.one_in(2),
             has_deletions: world.random.one_in(4),
             skew_max: [0, 0, 3_000, 3_600_000][world.random.below(4) as usize],
-            promised: Vec::new(),
-            seen: BTreeMap::new(),
+            reported_durable: Vec::new(),
+            event_counts: BTreeMap::new(),
             world,
         }
     }
 
     fn count(&mut self, event: &'static str) {
-        *self.seen.entry(event).or_default() += 1;
+        *self.event_counts.entry(event).or_default() += 1;
     }
 
     fn describe(&self) {
@@ -81,8 +81,8 @@ impl Run {
         let applied = member.applied;
         match world.random.below(14) {
             0 => member.paused_until = now + ms,
-            1 => member.cut_off_until = now + ms,
-            2 => (member.cut_off_until, member.delayed_until) = (now + ms, now + ms / 2),
+            1 => member.partitioned_until = now + ms,
+            2 => (member.partitioned_until, member.delayed_until) = (now + ms, now + ms / 2),
             3 => world.crash(cluster, number, ms / 4),
             4 => (0..3).for_each(|member| world.crash(cluster, member, ms / 4)),
             5 => world.clusters[cluster].leader = None,
@@ -117,7 +117,7 @@ impl Run {
         }
     }
 
-    fn record_promise(&mut self) {
+    fn record_durable_state(&mut self) {
         let cluster = &self.world.clusters[self.production];
         let Some(leader) = cluster.leader else { return };
         let state = cluster.state_at(cluster.members[leader].applied);
@@ -127,8 +127,8 @@ impl Run {
                 .writer()
                 .is_some_and(|it| it.behind_since().is_none() && it.context.term.is_some())
         {
-            self.promised.retain(|it| it.0 != state);
-            self.promised.push((state, self.world.now));
+            self.reported_durable.retain(|it| it.0 != state);
+            self.reported_durable.push((state, self.world.now));
         }
     }
 
@@ -137,15 +137,16 @@ impl Run {
         let (world, inventory) = (&self.world, self.world.inventory());
         let names = || inventory.timelines().iter().map(|it| Some(it.name()));
         for name in names() {
-            if let Ok((state, _)) = world.restore(&inventory, Target::Newest, name) {
+            if let Ok((state, _)) = world.restore(&inventory, RestorePoint::Newest, name) {
                 let mut clusters = world.clusters.iter();
-                assert!(clusters.any(|it| it.has_had(state)), "{name:?} is mixed");
+                assert!(clusters.any(|it| it.had_state(state)), "{name:?} is mixed");
             }
         }
         let oldest = world.now - RETENTION.as_millis() as i64 + 2 * self.skew_max;
-        let kept = self.promised.iter().find(|it| it.1 > oldest);
+        let kept = self.reported_durable.iter().find(|it| it.1 > oldest);
         if let Some(&(state, _)) = kept.filter(|_| !self.has_deletions) {
-            let restore = |name| world.restore(&inventory, Target::Revision(state.revision), name);
+            let restore =
+                |name| world.restore(&inventory, RestorePoint::Revision(state.revision), name);
             let is_kept = names().any(|name| restore(name).is_ok_and(|it| it.0 == state));
             assert!(is_kept, "{state:?} was lost within the retention");
             self.count("kept");
@@ -158,8 +159,8 @@ impl Run {
         let (world, inventory) = (&self.world, self.world.inventory());
         let cluster = &world.clusters[0];
         if let (Ok((state, _)), Some(promised)) = (
-            world.restore(&inventory, Target::Newest, None),
-            self.promised.last().filter(|_| !self.has_deletions),
+            world.restore(&inventory, RestorePoint::Newest, None),
+            self.reported_durable.last().filter(|_| !self.has_deletions),
         ) {
             assert!(state.revision >= promised.0.revision, "{state:?} is stale");
         }
@@ -167,15 +168,15 @@ impl Run {
             let index = cluster.log.partition_point(|it| it.at <= time);
             cluster.state_at(index as u64)
         };
-        let revision = Target::Revision(at(time).revision);
+        let revision = RestorePoint::Revision(at(time).revision);
         if let Ok((state, _)) = world.restore(&inventory, revision, None) {
             assert_eq!(state, at(time));
         }
-        let event = match world.restore(&inventory, Target::Moment(Moment(time)), None) {
+        let event = match world.restore(&inventory, RestorePoint::Moment(Moment(time)), None) {
             Ok((state, warnings)) => {
                 let earliest = at(time - PRECISION.as_millis() as i64 - self.skew_max);
                 let has_warned = warnings.iter().any(|it| it.contains("only until"));
-                assert!(cluster.has_had(state));
+                assert!(cluster.had_state(state));
                 assert!(
                     state.revision <= at(time + self.skew_max).revision,
                     "{time}"
@@ -183,8 +184,8 @@ impl Run {
                 assert!(state.revision >= earliest.revision || has_warned, "{time}");
                 "time restored"
             }
-            Err(Refusal::UnknownTime { .. }) => "unknown time",
-            Err(Refusal::ClockWentBack { .. }) => "clock went back",
+            Err(RestoreError::UnknownTime { .. }) => "unknown time",
+            Err(RestoreError::ClockWentBack { .. }) => "clock went back",
             Err(_) => "other refusal",
         };
         self.count(event);
@@ -209,7 +210,7 @@ impl Run {
                 }
             }
             self.world.tick();
-            self.record_promise();
+            self.record_durable_state();
             if tick % 40 == 0 {
                 self.check_timelines();
                 if self.world.clusters.len() == 1 {
@@ -230,12 +231,16 @@ impl Run {
         let cluster = &world.clusters[production];
         let writer = cluster.writer().expect("there is a leader");
         assert_eq!(writer.behind_since(), None);
-        let is_plain = !self.has_clones && !self.has_deletions && self.skew_max == 0;
+        let is_undisturbed = !self.has_clones && !self.has_deletions && self.skew_max == 0;
         let is_missing = |it: &&Notice| matches!(it, Notice::Lost(why) if why.contains("missing"));
-        let false_alarm = cluster.notices.iter().find(is_missing).filter(|_| is_plain);
+        let false_alarm = cluster
+            .notices
+            .iter()
+            .find(is_missing)
+            .filter(|_| is_undisturbed);
         assert_eq!(false_alarm, None);
-        let event = match world.restored(Target::Newest) {
-            Err(Refusal::Rivals(..)) if writer.has_conflict() && !is_plain => "rivals",
+        let event = match world.restored(RestorePoint::Newest) {
+            Err(RestoreError::Rivals(..)) if writer.has_conflict() && !is_undisturbed => "rivals",
             restored => {
                 assert_eq!(restored, Ok(cluster.state()));
                 assert!(!writer.has_conflict());
@@ -262,14 +267,14 @@ fn a_restore_gives_what_was_acknowledged_or_fails() {
     let mut seen = BTreeMap::<_, u32>::new();
     let mut failed = Vec::new();
     let seeds = first.parse::<u64>().expect("a seed")..end.parse().expect("a seed");
-    for seed in seeds.chain(RARE_SEEDS.into_iter().filter(|_| chosen.is_none())) {
+    for seed in seeds.chain(REGRESSION_SEEDS.into_iter().filter(|_| chosen.is_none())) {
         let mut run = Run::new(seed);
         if catch_unwind(AssertUnwindSafe(|| run.run())).is_err() {
             run.describe();
             eprintln!("reproduce with BACKUP_SEEDS={seed}..{}", seed + 1);
             failed.push(seed);
         }
-        for (event, count) in run.seen {
+        for (event, count) in run.event_counts {
             *seen.entry(event).or_default() += count;
         }
     }

@@ -9,7 +9,9 @@ use quorate_proto::raftpb::Entry;
 
 use crate::head::is_head;
 use crate::writer::{Action, Lane, Notice, Outcome, Settings, Writer};
-use crate::{Catalog, Heads, Inventory, Moment, Now, Observation, Refusal, Target};
+use crate::{
+    Catalog, ClockReading, Heads, Inventory, Moment, Observation, RestoreError, RestorePoint,
+};
 
 pub(super) const CLUSTER: u64 = 7;
 pub(super) const TICK_MS: i64 = 100;
@@ -78,12 +80,12 @@ pub(super) struct Member {
     pub(super) down_until: i64,
     pub(super) paused_until: i64,
     /// Until then it neither applies entries nor learns that it was deposed.
-    pub(super) cut_off_until: i64,
+    pub(super) partitioned_until: i64,
     /// Its requests to the target take effect no earlier than this.
     pub(super) delayed_until: i64,
     running: Vec<(Lane, Action, i64)>,
     finished: Vec<(Lane, Result<Outcome, String>)>,
-    taken: Option<State>,
+    pinned: Option<State>,
 }
 
 pub(super) struct World {
@@ -97,7 +99,7 @@ pub(super) struct World {
     /// Whether listing a whole cluster never finishes.
     pub(super) listing_hangs: bool,
     /// Requests of crashed members that are still in the network.
-    orphans: Vec<(Action, i64)>,
+    in_flight_after_crash: Vec<(Action, i64)>,
 }
 
 impl Cluster {
@@ -111,7 +113,7 @@ impl Cluster {
             .map_or(self.base, |it| it.state)
     }
 
-    pub(super) fn has_had(&self, state: State) -> bool {
+    pub(super) fn had_state(&self, state: State) -> bool {
         self.base == state || self.log.iter().any(|it| it.state == state)
     }
 
@@ -131,7 +133,7 @@ impl Member {
         now >= self
             .down_until
             .max(self.paused_until)
-            .max(self.cut_off_until)
+            .max(self.partitioned_until)
     }
 }
 
@@ -146,7 +148,7 @@ impl World {
             outage_until: 0,
             is_flaky: false,
             listing_hangs: false,
-            orphans: Vec::new(),
+            in_flight_after_crash: Vec::new(),
         };
         world.add_restored(State::default(), retention);
         world
@@ -202,9 +204,10 @@ impl World {
         let member = &mut cluster.members[member];
         let running = member.running.drain(..);
         let writes = running.filter(|it| matches!(it.1, Action::Put(..) | Action::Remove(_)));
-        self.orphans.extend(writes.map(|it| (it.1, it.2)));
+        self.in_flight_after_crash
+            .extend(writes.map(|it| (it.1, it.2)));
         member.finished.clear();
-        (member.writer, member.leader_term, member.taken) = (None, None, None);
+        (member.writer, member.leader_term, member.pinned) = (None, None, None);
         member.down_until = self.now.saturating_add(ms);
     }
 
@@ -219,15 +222,15 @@ impl World {
 
     pub(super) fn tick(&mut self) {
         let now = self.now;
-        for (action, _) in self.orphans.extract_if(.., |it| it.1 <= now) {
-            access(&mut self.objects, action).expect("writes succeed");
+        for (action, _) in self.in_flight_after_crash.extract_if(.., |it| it.1 <= now) {
+            execute_on_target(&mut self.objects, action).expect("writes succeed");
         }
         for cluster in 0..self.clusters.len() {
             let it = &mut self.clusters[cluster];
             it.leader.take_if(|at| !it.members[*at].is_connected(now));
             let candidate = self.random.below(30) as usize;
-            let is_fit = |member: &Member| member.is_connected(now);
-            if it.leader.is_none() && it.members.get(candidate).is_some_and(is_fit) {
+            let is_eligible = |member: &Member| member.is_connected(now);
+            if it.leader.is_none() && it.members.get(candidate).is_some_and(is_eligible) {
                 self.elect(cluster, candidate);
             }
             (0..3).for_each(|member| self.step(cluster, member));
@@ -242,7 +245,7 @@ impl World {
             return;
         }
         let mut member = std::mem::take(&mut cluster.members[number]);
-        let now = Now::new(
+        let now = ClockReading::new(
             Moment(time + member.skew),
             Duration::from_millis(time as u64),
         );
@@ -252,7 +255,7 @@ impl World {
         for (lane, action, _) in member.running.extract_if(.., is_due).collect::<Vec<_>>() {
             let is_local = is_local(&action);
             let result = if !is_local && time < self.outage_until {
-                member.taken.take_if(|_| lane == Lane::Image);
+                member.pinned.take_if(|_| lane == Lane::Image);
                 Err("outage".to_owned())
             } else {
                 execute(&mut self.objects, cluster, &mut member, action, now)
@@ -314,9 +317,9 @@ impl World {
     pub(super) fn restore(
         &self,
         inventory: &Inventory,
-        target: Target,
+        target: RestorePoint,
         timeline: Option<&str>,
-    ) -> Result<(State, Vec<String>), Refusal> {
+    ) -> Result<(State, Vec<String>), RestoreError> {
         let mut plan = inventory.plan(target, timeline)?;
         let recipe = plan.recipe.clone();
         let hash = self.objects[&recipe.image.path][..].try_into();
@@ -324,7 +327,7 @@ impl World {
             revision: recipe.image.revision,
             hash: u64::from_le_bytes(hash.expect("an image is a hash")),
         };
-        let is_reached = |state: State| target == Target::Revision(state.revision);
+        let is_reached = |state: State| target == RestorePoint::Revision(state.revision);
         for object in &recipe.segments {
             if plan.is_done() || is_reached(state) {
                 break;
@@ -339,7 +342,7 @@ impl World {
         Ok((state, plan.finish(state.revision, recipe.image.time)?))
     }
 
-    pub(super) fn restored(&self, target: Target) -> Result<State, Refusal> {
+    pub(super) fn restored(&self, target: RestorePoint) -> Result<State, RestoreError> {
         self.restore(&self.inventory(), target, None).map(|it| it.0)
     }
 }
@@ -356,7 +359,7 @@ fn execute(
     cluster: &Cluster,
     member: &mut Member,
     action: Action,
-    now: Now,
+    now: ClockReading,
 ) -> Result<Outcome, String> {
     Ok(match action {
         Action::CopyLog { first, .. } if first <= member.purged => Outcome::Entries(Vec::new()),
@@ -367,7 +370,7 @@ fn execute(
         }
         Action::TakeImage => {
             let state = cluster.state_at(member.applied);
-            assert!(member.taken.replace(state).is_none(), "an image leaked");
+            assert!(member.pinned.replace(state).is_none(), "an image leaked");
             Outcome::Taken {
                 index: member.applied,
                 revision: state.revision,
@@ -375,19 +378,22 @@ fn execute(
             }
         }
         Action::UploadImage(path) => {
-            let state = member.taken.take().expect("an image was taken");
+            let state = member.pinned.take().expect("an image was taken");
             objects.insert(path, Bytes::copy_from_slice(&state.hash.to_le_bytes()));
             Outcome::Uploaded(8)
         }
         Action::DiscardImage => {
-            member.taken = None;
+            member.pinned = None;
             Outcome::Done
         }
-        action => access(objects, action)?,
+        action => execute_on_target(objects, action)?,
     })
 }
 
-fn access(objects: &mut BTreeMap<String, Bytes>, action: Action) -> Result<Outcome, String> {
+fn execute_on_target(
+    objects: &mut BTreeMap<String, Bytes>,
+    action: Action,
+) -> Result<Outcome, String> {
     Ok(match action {
         Action::ReadHeads => Outcome::Heads(heads(objects)),
         Action::List => Outcome::Catalog(catalog(objects)),

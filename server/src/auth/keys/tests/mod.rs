@@ -6,7 +6,7 @@ use super::*;
 use pem::*;
 
 fn load(method: &str, public: Option<&str>, private: Option<&str>) -> Result<Keys, KeyError> {
-    let method = Method::named(method).expect("it is known");
+    let method = Method::from_name(method).expect("it is known");
     Keys::load(
         method,
         public.map(str::as_bytes),
@@ -15,7 +15,7 @@ fn load(method: &str, public: Option<&str>, private: Option<&str>) -> Result<Key
 }
 
 #[test]
-fn what_a_private_key_signs_its_public_key_verifies() {
+fn public_key_verifies_signatures_of_its_private_key() {
     for (method, private, public) in [
         ("RS256", RSA_PKCS1, RSA_PUBLIC),
         ("RS512", RSA_PKCS8, RSA_PUBLIC),
@@ -34,8 +34,8 @@ fn what_a_private_key_signs_its_public_key_verifies() {
             load(method, Some(public), None).unwrap_or_else(|error| panic!("{method}: {error}"));
         let signature = signing.sign(b"text").expect("it signs");
         for keys in [&signing, &verifying] {
-            assert!(keys.verifies(b"text", &signature), "{method}");
-            assert!(!keys.verifies(b"other", &signature), "{method}");
+            assert!(keys.verify(b"text", &signature), "{method}");
+            assert!(!keys.verify(b"other", &signature), "{method}");
         }
         assert_eq!(verifying.sign(b"text"), Err(IssueError::VerifyOnly));
     }
@@ -43,21 +43,21 @@ fn what_a_private_key_signs_its_public_key_verifies() {
 
 /// A shared secret is what its file holds, to the byte: etcd takes the mark for a part of it.
 #[test]
-fn keys_may_be_saved_with_a_mark_which_a_secret_keeps() {
-    let marked = |pem: &str| format!("\u{feff}{}", pem.replace('\n', "\r\n"));
+fn byte_order_mark_is_ignored_in_pem_but_kept_in_hmac_secret() {
+    let with_bom = |pem: &str| format!("\u{feff}{}", pem.replace('\n', "\r\n"));
     let keys = load(
         "ES256",
-        Some(&marked(P256_PUBLIC)),
-        Some(&marked(P256_PKCS8)),
+        Some(&with_bom(P256_PUBLIC)),
+        Some(&with_bom(P256_PKCS8)),
     );
     assert!(keys.is_ok(), "{keys:?}");
     let plain = load("HS256", None, Some("secret")).expect("it is one");
-    let marked = load("HS256", None, Some(&marked("secret"))).expect("it is one");
-    assert_ne!(plain.sign(b"text"), marked.sign(b"text"));
+    let with_bom = load("HS256", None, Some(&with_bom("secret"))).expect("it is one");
+    assert_ne!(plain.sign(b"text"), with_bom.sign(b"text"));
 }
 
 #[test]
-fn keys_that_do_not_belong_together_are_refused() {
+fn mismatched_keys_are_rejected() {
     let error =
         |method, public, private| load(method, public, private).expect_err("no").to_string();
     let mismatch = "auth: public and private keys don't match";
@@ -87,7 +87,7 @@ fn keys_that_do_not_belong_together_are_refused() {
 }
 
 #[test]
-fn a_secret_is_never_shown() {
+fn debug_output_omits_the_secret() {
     let keys = load("HS256", None, Some("a secret")).expect("a secret");
     assert_eq!(
         format!("{keys:?}"),
@@ -96,7 +96,7 @@ fn a_secret_is_never_shown() {
 }
 
 #[test]
-fn a_certificate_is_as_good_as_the_public_key_in_it() {
+fn certificate_is_accepted_as_public_key() {
     for (method, private, public) in [
         ("RS256", RSA_PKCS8, RSA_CERTIFICATE),
         ("ES256", P256_SEC1, P256_CERTIFICATE),
@@ -105,10 +105,10 @@ fn a_certificate_is_as_good_as_the_public_key_in_it() {
         assert!(both.is_ok(), "{method}: {both:?}");
         let verifying = load(method, Some(public), None).expect("the key is found");
         let signature = both.expect("seen above").sign(b"text").expect("it signs");
-        assert!(verifying.verifies(b"text", &signature), "{method}");
+        assert!(verifying.verify(b"text", &signature), "{method}");
     }
-    let cut = &RSA_CERTIFICATE.replace("MII", "MIA");
-    assert!(load("RS256", Some(cut), None).is_err());
+    let corrupted = &RSA_CERTIFICATE.replace("MII", "MIA");
+    assert!(load("RS256", Some(corrupted), None).is_err());
     assert!(load("EdDSA", Some(P256_CERTIFICATE), None).is_err());
     let other = load("RS256", Some(P256_CERTIFICATE), Some(RSA_PKCS8));
     assert!(other.is_err(), "a key of another kind");

@@ -1,0 +1,201 @@
+//! What may differ between etcd and Quorate, each with its reason. Anything else is a fault of one of them.
+
+use std::fmt;
+
+use prost_reflect::{Kind, MessageDescriptor};
+use tonic::Code;
+
+use super::calls::Call;
+use super::schema::Method;
+use super::wire::{Field, Value, parse};
+
+/// What became of a call at one server.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) enum Outcome {
+    Succeeded(String),
+    Rejected(Code, String),
+    /// The server has ended; with what it last printed.
+    Exited(String),
+}
+
+impl Outcome {
+    pub(super) fn is_rejected(&self) -> bool {
+        matches!(self, Self::Rejected(..))
+    }
+}
+
+impl fmt::Display for Outcome {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Succeeded(response) => write!(f, "{response}"),
+            Self::Rejected(code, message) => write!(f, "{code:?}: {message}"),
+            Self::Exited(output) => write!(f, "exited: {output}"),
+        }
+    }
+}
+
+/// A difference that is meant.
+struct KnownDifference {
+    reason: &'static str,
+    /// Whether it is this one: the call, etcd's outcome, Quorate's.
+    applies: fn(&Call, &Method, &Outcome, &Outcome) -> bool,
+}
+
+/// All of them.
+const KNOWN_DIFFERENCES: [KnownDifference; 6] = [
+    KnownDifference {
+        reason: "both reject a malformed message, but their protobuf libraries word the error differently",
+        applies: |_, _, etcd, ours| {
+            let is_decode_error =
+                |outcome: &Outcome| matches!(outcome, Outcome::Rejected(Code::Internal, _));
+            is_decode_error(etcd) && is_decode_error(ours)
+        },
+    },
+    KnownDifference {
+        reason: "etcd accepts a put after an open-ended delete in one transaction, which can crash its members; \
+             Quorate rejects it",
+        applies: |call, method, etcd, ours| {
+            let is_cause =
+                call.method == "KV/Txn" && contains_message(call, method, &is_open_ended_delete);
+            is_cause && (exited_with(etcd, "panic") || rejected_with(ours, "duplicate key"))
+        },
+    },
+    KnownDifference {
+        reason: "etcd crashes on a user or role name that is too long for its database; Quorate rejects it",
+        applies: |call, method, etcd, _| {
+            call.service() == "Auth"
+                && contains_message(call, method, &is_long_name)
+                && exited_with(etcd, "")
+        },
+    },
+    KnownDifference {
+        reason: "etcd crashes on a member update with peer URLs that it cannot parse; Quorate rejects it",
+        applies: |call, _, etcd, _| {
+            call.method == "Cluster/MemberUpdate" && exited_with(etcd, "failed NewURLs")
+        },
+    },
+    KnownDifference {
+        reason: "etcd accepts a peer URL with a port above 65535; Quorate rejects it",
+        applies: |call, method, _, ours| {
+            let is_cause = contains_message(call, method, &|_, fields| {
+                has_bytes_field(fields, 1, &|url| url.ends_with(b":65536"))
+                    || has_bytes_field(fields, 2, &|url| url.ends_with(b":65536"))
+            });
+            is_cause && rejected_with(ours, "given member URLs are invalid")
+        },
+    },
+    KnownDifference {
+        reason: "for a range with a sort target but no sort order, etcd applies the limit before sorting and \
+             miscounts a streamed range; Quorate sorts first",
+        applies: |call, method, etcd, ours| {
+            let is_success = |outcome: &Outcome| matches!(outcome, Outcome::Succeeded(_));
+            is_success(etcd)
+                && is_success(ours)
+                && contains_message(call, method, &has_sort_target_without_order)
+        },
+    },
+];
+
+fn exited_with(outcome: &Outcome, text: &str) -> bool {
+    matches!(outcome, Outcome::Exited(output) if output.contains(text))
+}
+
+fn rejected_with(outcome: &Outcome, text: &str) -> bool {
+    matches!(outcome, Outcome::Rejected(_, message) if message.contains(text))
+}
+
+/// Whether the request is such a message or has one in it, by its name and fields.
+fn contains_message(
+    call: &Call,
+    method: &Method,
+    predicate: &dyn Fn(&str, &[Field]) -> bool,
+) -> bool {
+    let fields = parse(&call.message, Some(&method.request));
+    fields.is_some_and(|fields| any_message(&fields, &method.request, predicate))
+}
+
+fn any_message(
+    fields: &[Field],
+    descriptor: &MessageDescriptor,
+    predicate: &dyn Fn(&str, &[Field]) -> bool,
+) -> bool {
+    let mut inner = fields.iter().filter_map(|field| {
+        let kind = descriptor.get_field(field.number)?.kind();
+        match (&field.value, kind) {
+            (Value::Message(inner), Kind::Message(message)) => Some((inner, message)),
+            _ => None,
+        }
+    });
+    predicate(descriptor.name(), fields)
+        || inner.any(|(inner, message)| any_message(inner, &message, predicate))
+}
+
+/// Whether a field of this number holds such bytes.
+fn has_bytes_field(fields: &[Field], number: u32, predicate: &dyn Fn(&[u8]) -> bool) -> bool {
+    fields.iter().any(|field| match &field.value {
+        Value::Bytes(content) => field.number == number && predicate(content),
+        _ => false,
+    })
+}
+
+fn is_open_ended_delete(message: &str, fields: &[Field]) -> bool {
+    message == "DeleteRangeRequest" && has_bytes_field(fields, 2, &|range_end| range_end == b"\x00")
+}
+
+/// Names are the first field of a user or role that is added.
+fn is_long_name(_: &str, fields: &[Field]) -> bool {
+    has_bytes_field(fields, 1, &|name| name.len() > 32_768)
+}
+
+fn has_sort_target_without_order(message: &str, fields: &[Field]) -> bool {
+    let number = |number| {
+        let mut fields = fields.iter().rev();
+        fields.find_map(|field| match field.value {
+            Value::Varint(value) if field.number == number => Some(value),
+            _ => None,
+        })
+    };
+    let (order, target) = (number(5).unwrap_or(0), number(6).unwrap_or(0));
+    message == "RangeRequest" && order == 0 && target != 0
+}
+
+/// The reason for a difference, if there is one.
+pub(super) fn reason(
+    call: &Call,
+    method: &Method,
+    etcd: &Outcome,
+    ours: &Outcome,
+) -> Option<&'static str> {
+    let mut known = KNOWN_DIFFERENCES.iter();
+    let found = known.find(|known| (known.applies)(call, method, etcd, ours));
+    found.map(|known| known.reason)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::schema::methods;
+    use super::*;
+
+    #[test]
+    fn known_difference_matches_only_its_cause() {
+        let methods = methods();
+        let reason = |text: &str, etcd: &Outcome, ours: &Outcome| {
+            let call = Call::parse(text).expect("a call");
+            reason(&call, &methods[&call.method], etcd, ours)
+        };
+        let succeeded = Outcome::Succeeded(String::new());
+        let duplicate = "etcdserver: duplicate key given in txn request".to_owned();
+        let rejected = Outcome::Rejected(Code::InvalidArgument, duplicate);
+        let exited = Outcome::Exited("panicked".to_owned());
+        // Deletes from "a" on, then puts "a"; and the same up to "b".
+        let open_ended = "KV/Txn=12081a060a0161120100120512030a0161";
+        let bounded = "KV/Txn=12081a060a0161120162120512030a0161";
+        assert!(reason(open_ended, &succeeded, &rejected).is_some());
+        assert!(reason(bounded, &succeeded, &rejected).is_none());
+        // A range by version without an order.
+        assert!(reason("KV/Range=0a01613001", &succeeded, &succeeded).is_some());
+        for call in [open_ended, bounded, "KV/Range=0a01613001", "KV/Put=0a0161"] {
+            assert!(reason(call, &succeeded, &exited).is_none(), "{call}");
+        }
+    }
+}

@@ -1,0 +1,174 @@
+//! The seal of an image: what tells that a disk has given back other bytes than were written.
+//!
+//! bbolt's format has sums of its two meta pages only; a bit that changes anywhere else would be served as data. The
+//! seal is in both meta pages, behind the meta. bbolt writes meta pages whole, so the first transaction that changes
+//! the image takes a seal away and moves the current meta on: such an image is no longer ours, and not judged here.
+
+use super::read::Database;
+use super::{META_BYTES, Meta, PAGE_HEADER_BYTES, PAGE_SIZE, TXID};
+use crate::checkpoint::DatabaseError;
+
+const CHECKSUM_BYTES: usize = 16;
+
+/// How much is summed up at a time.
+const CHUNK_BYTES: usize = 1 << 20;
+
+const MAGIC: [u8; 8] = *b"quorate\x01";
+
+/// What the pages of an image add up to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct FileChecksum {
+    /// CRC-32 of all pages but the two metas: zlib's, which every tool can compute.
+    pub(super) sum: u32,
+}
+
+impl FileChecksum {
+    pub(super) fn encode(self) -> [u8; CHECKSUM_BYTES] {
+        let mut bytes = [0; CHECKSUM_BYTES];
+        bytes[..8].copy_from_slice(&MAGIC);
+        bytes[8..12].copy_from_slice(&self.sum.to_le_bytes());
+        let own = crc32fast::hash(&bytes[..12]);
+        bytes[12..].copy_from_slice(&own.to_le_bytes());
+        bytes
+    }
+}
+
+impl Database {
+    /// Refuses an image that was sealed and has changed since, though no bbolt has changed it.
+    pub fn verify_checksum(&self) -> Result<(), DatabaseError> {
+        self.verify_checksum_with_progress(|_| {})
+    }
+
+    /// The same, and says after each piece how many bytes were read.
+    pub fn verify_checksum_with_progress(
+        &self,
+        mut on_read: impl FnMut(usize),
+    ) -> Result<(), DatabaseError> {
+        if self.meta.txid > TXID || self.meta.page_size as usize != PAGE_SIZE {
+            return Ok(());
+        }
+        let stored = [0, 1].map(|page| {
+            let at = page * PAGE_SIZE + PAGE_HEADER_BYTES + META_BYTES;
+            self.bytes.get(at..at + CHECKSUM_BYTES).unwrap_or_default()
+        });
+        if stored
+            .iter()
+            .all(|checksum| checksum.iter().all(|byte| *byte == 0))
+        {
+            return Ok(());
+        }
+        for (page, txid) in [(0, TXID), (1, TXID - 1)] {
+            let at = page * PAGE_SIZE + PAGE_HEADER_BYTES;
+            let meta = self.bytes.get(at..at + META_BYTES).unwrap_or_default();
+            let is_intact = Meta::decode(meta).is_ok_and(|meta| meta.txid == txid);
+            if !is_intact {
+                return Err(corruption_error(
+                    page as u64,
+                    "a meta page was modified after the file was written",
+                ));
+            }
+        }
+        let length = usize::try_from(self.length()).expect("the image is in memory");
+        let mut sum = crc32fast::Hasher::new();
+        for chunk in self.bytes[2 * PAGE_SIZE..length].chunks(CHUNK_BYTES) {
+            sum.update(chunk);
+            on_read(chunk.len());
+        }
+        let sum = sum.finalize();
+        let expected = FileChecksum { sum }.encode();
+        if stored.iter().any(|checksum| *checksum != expected) {
+            return Err(corruption_error(
+                0,
+                "checksum mismatch: the data pages were modified after the file was written",
+            ));
+        }
+        Ok(())
+    }
+}
+
+fn corruption_error(page: u64, problem: &str) -> DatabaseError {
+    DatabaseError::Damaged {
+        page,
+        offset: page * PAGE_SIZE as u64,
+        bucket: String::new(),
+        problem: problem.to_owned(),
+    }
+}
+
+/// The image as a writer would leave it that does not seal.
+#[cfg(test)]
+pub(in crate::checkpoint) fn without_checksum(file: &[u8]) -> Vec<u8> {
+    let mut file = file.to_vec();
+    for page in [0, PAGE_SIZE] {
+        let checksum = &mut file[page + PAGE_HEADER_BYTES + META_BYTES..][..CHECKSUM_BYTES];
+        assert_eq!(checksum[..8], MAGIC, "every image is sealed");
+        checksum.fill(0);
+    }
+    file
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::super::{MemoryFile, Writer};
+    use super::*;
+
+    fn sample_file() -> Vec<u8> {
+        let mut writer = Writer::new(MemoryFile::default()).unwrap();
+        writer.bucket(b"key").unwrap();
+        for number in 0..300_u32 {
+            writer.put(&number.to_be_bytes(), &[7; 40]).unwrap();
+        }
+        writer.finish().unwrap().0.0
+    }
+
+    fn is_accepted(bytes: &[u8]) -> bool {
+        Database::open(Bytes::copy_from_slice(bytes))
+            .is_ok_and(|file| file.verify_checksum().is_ok())
+    }
+
+    #[test]
+    fn bit_flip_in_any_used_byte_is_detected() {
+        let intact = sample_file();
+        assert!(is_accepted(&intact));
+        for byte in 0..intact.len() {
+            let mut corrupted = intact.clone();
+            corrupted[byte] ^= 1 << (byte % 8);
+            let in_page = byte % PAGE_SIZE;
+            let is_unused = byte < 2 * PAGE_SIZE
+                && !(PAGE_HEADER_BYTES..PAGE_HEADER_BYTES + META_BYTES + CHECKSUM_BYTES)
+                    .contains(&in_page);
+            assert_eq!(is_accepted(&corrupted), is_unused, "byte {byte}");
+        }
+    }
+
+    #[test]
+    fn zeroed_sector_is_detected() {
+        let intact = sample_file();
+        for sector in 0..intact.len() / 512 {
+            let mut lost = intact.clone();
+            lost[sector * 512..][..512].fill(0);
+            assert!(!is_accepted(&lost) || lost == intact, "sector {sector}");
+        }
+    }
+
+    #[test]
+    fn file_modified_by_bbolt_skips_verification() {
+        let mut modified = sample_file();
+        let meta = Meta::decode(&modified[PAGE_HEADER_BYTES..]).unwrap();
+        let next = Meta { txid: 3, ..meta };
+        let page = &mut modified[PAGE_SIZE..2 * PAGE_SIZE];
+        page.fill(0);
+        page[PAGE_HEADER_BYTES..PAGE_HEADER_BYTES + META_BYTES].copy_from_slice(&next.encode());
+        *modified.last_mut().unwrap() ^= 1;
+        assert!(is_accepted(&modified));
+    }
+
+    #[test]
+    fn file_without_checksum_skips_verification() {
+        let mut foreign = without_checksum(&sample_file());
+        *foreign.last_mut().unwrap() ^= 1;
+        assert!(is_accepted(&foreign));
+    }
+}

@@ -1,0 +1,132 @@
+//! Bugs of the museum that would sit inside of raft-rs, put around it.
+
+use quorate_proto::raftpb;
+use raft::eraftpb::{self, MessageType};
+use raft::{ReadOnlyOption, ReadState};
+
+use super::{Consensus, conf_change_payload, convert};
+use crate::museum::{Bug, planted, strikes};
+
+impl Consensus {
+    /// A message as a member with a bug takes it.
+    pub(super) fn inject_into_message(&mut self, message: eraftpb::Message) -> eraftpb::Message {
+        match message.get_msg_type() {
+            MessageType::MsgRequestVote | MessageType::MsgRequestPreVote => {
+                return self.inject_vote_by_length(message);
+            }
+            MessageType::MsgReadIndex => self.inject_lease_read(),
+            MessageType::MsgPropose => self.inject_overlapping_change(&message.entries),
+            _ => {}
+        }
+        message
+    }
+
+    /// A request for a vote, made to look as good as the comparison by length finds it.
+    fn inject_vote_by_length(&self, mut message: eraftpb::Message) -> eraftpb::Message {
+        let log = &self.raw.raft.raft_log;
+        let (own, own_term) = (log.last_index(), log.last_term());
+        let is_up_to_date = (message.log_term, message.index) >= (own_term, own);
+        let is_long_enough = (message.index, message.log_term) >= (own, own_term);
+        if is_long_enough != is_up_to_date && strikes(Bug::VoteByLengthFirst) {
+            message.log_term = if is_long_enough { own_term + 1 } else { 0 };
+        }
+        message
+    }
+
+    /// Whether a leader asks the others before it says what is committed.
+    fn inject_lease_read(&mut self) {
+        let raft = &mut self.raw.raft;
+        let needs_quorum = raft.state == raft::StateRole::Leader && !raft.prs().is_singleton();
+        raft.read_only.option = match needs_quorum && strikes(Bug::ReadByLease) {
+            true => ReadOnlyOption::LeaseBased,
+            false => ReadOnlyOption::Safe,
+        };
+    }
+
+    /// A leader forgets that a change of the members is under way.
+    pub(super) fn inject_overlapping_change(&mut self, proposed: &[eraftpb::Entry]) {
+        let raft = &mut self.raw.raft;
+        let is_change =
+            |entry: &eraftpb::Entry| entry.get_entry_type() == eraftpb::EntryType::EntryConfChange;
+        let is_second = raft.state == raft::StateRole::Leader
+            && raft.has_pending_conf()
+            && proposed.iter().any(is_change);
+        if is_second && strikes(Bug::ChangeBeforeCommit) {
+            raft.pending_conf_index = 0;
+        }
+    }
+
+    /// A leader answers a read by its own clock, or tells what it takes for committed before it has committed anything.
+    pub(super) fn inject_unconfirmed_read(&mut self, context: &[u8]) {
+        self.inject_lease_read();
+        let raft = &mut self.raw.raft;
+        let is_new = raft.state == raft::StateRole::Leader && !raft.commit_to_current_term();
+        if is_new && strikes(Bug::ReadBeforeFirstCommit) {
+            let index = raft.raft_log.committed;
+            raft.read_states.push(ReadState {
+                index,
+                request_ctx: context.to_vec(),
+            });
+        }
+    }
+
+    /// A leader commits what a quorum need not have.
+    pub(super) fn inject_early_commit(&mut self) {
+        if !self.is_leader() || self.is_removed_leader() {
+            return;
+        }
+        let bugs = [
+            Bug::EarlierTermsCommitted,
+            Bug::CommitIndexUnsorted,
+            Bug::NewVoterNotCounted,
+        ];
+        let Some(bug) = bugs.into_iter().find(|bug| planted(*bug)) else {
+            return;
+        };
+        let mut matched = self.matched_by_id();
+        let bad_commit = match bug {
+            Bug::EarlierTermsCommitted => self.raw.raft.mut_prs().maximal_committed_index().0,
+            Bug::CommitIndexUnsorted => matched[matched.len() / 2],
+            _ => {
+                if matched.len() > 1 {
+                    matched.pop();
+                }
+                matched.sort_unstable();
+                matched[(matched.len() - 1) / 2]
+            }
+        };
+        let raft = &mut self.raw.raft;
+        let is_own = raft.raft_log.term(bad_commit) == Ok(raft.term);
+        let is_committable = is_own || bug == Bug::EarlierTermsCommitted;
+        if bad_commit > raft.raft_log.committed && is_committable && strikes(bug) {
+            raft.raft_log.commit_to(bad_commit);
+        }
+    }
+
+    /// How far each voter's log is, by the voters' ids.
+    fn matched_by_id(&self) -> Vec<u64> {
+        let prs = self.raw.raft.prs();
+        let mut voters: Vec<_> = prs.conf().voters().ids().iter().collect();
+        voters.sort_unstable();
+        let matched = voters
+            .iter()
+            .map(|id| prs.get(*id).map_or(0, |it| it.matched));
+        matched.collect()
+    }
+
+    /// Changes of the members bind as soon as they are in the log.
+    pub(super) fn inject_change_at_append(&mut self, entries: &[eraftpb::Entry]) {
+        let is_change = |entry: &&eraftpb::Entry| {
+            entry.get_entry_type() == eraftpb::EntryType::EntryConfChange
+                && strikes(Bug::ConfigurationAtAppend)
+        };
+        for entry in entries.iter().filter(is_change) {
+            let change: Option<raftpb::ConfChange> =
+                quorate_proto::decode(conf_change_payload(entry)).ok();
+            let change = change.and_then(|change| convert::conf_change_in(&change).ok()?);
+            if let Some(Ok(state)) = change.map(|change| self.raw.apply_conf_change(&change)) {
+                self.raw.mut_store().set_conf_state(state);
+            }
+        }
+    }
+}

@@ -1,0 +1,168 @@
+//! A sorted list of keys, searched by numbers that lie side by side.
+//!
+//! What all keys begin with is kept once; of each key only the next eight bytes are here. The keys themselves are
+//! the owner's, and are looked at only where those numbers are equal.
+
+use std::cmp::Ordering;
+use std::ops::Range;
+
+/// Grown by so many numbers, since there are very many lists.
+const GROWTH: usize = 32;
+
+/// Numbers that are compared together: four lines of the processor's cache.
+const BLOCK: usize = if cfg!(test) { 3 } else { 32 };
+
+/// The numbers of a sorted list of keys.
+#[derive(Debug, Default)]
+pub(super) struct AbbreviatedKeys {
+    /// All keys begin with this.
+    prefix: Box<[u8]>,
+    /// The eight bytes of each key after the prefix, big-endian, padded with zeros.
+    abbrevs: Vec<u64>,
+}
+
+impl AbbreviatedKeys {
+    /// Of this many keys, which are sorted.
+    pub(super) fn build<'a>(len: usize, key: impl Fn(usize) -> &'a [u8]) -> Self {
+        let prefix: Box<[u8]> = if len == 0 {
+            Box::default()
+        } else {
+            common_prefix(key(0), key(len - 1)).into()
+        };
+        let abbrevs = (0..len)
+            .map(|position| abbreviate(&key(position)[prefix.len()..]))
+            .collect();
+        Self { prefix, abbrevs }
+    }
+
+    /// Of keys whose numbers are known; all begin with the prefix.
+    pub(super) fn from_parts(prefix: &[u8], abbrevs: Vec<u64>) -> Self {
+        Self {
+            prefix: prefix.into(),
+            abbrevs,
+        }
+    }
+
+    /// The keys that may equal this one: those below the range are less, those above are greater.
+    pub(super) fn search(&self, key: &[u8]) -> Range<usize> {
+        let len = self.abbrevs.len();
+        let shared = key.len().min(self.prefix.len());
+        match key[..shared].cmp(&self.prefix[..shared]) {
+            Ordering::Less => return 0..0,
+            Ordering::Greater => return len..len,
+            Ordering::Equal if shared < self.prefix.len() => return 0..0,
+            Ordering::Equal => {}
+        }
+        let abbrev = abbreviate(&key[shared..]);
+        let low = count_below(&self.abbrevs, abbrev);
+        let equal = self.abbrevs[low..]
+            .iter()
+            .take_while(|other| **other == abbrev)
+            .count();
+        low..low + equal
+    }
+
+    /// Reads what every search begins with; see [`super::index::Index::prefetch`].
+    pub(super) fn prefetch(&self) -> u64 {
+        let ends = self
+            .abbrevs
+            .chunks_exact(BLOCK)
+            .map(|block| block[BLOCK - 1]);
+        let first = self.prefix.first().copied().unwrap_or(0);
+        ends.fold(u64::from(first), u64::wrapping_add)
+    }
+
+    /// Adds a key. `other` gives the keys that are there, by their number before the insertion.
+    pub(super) fn insert<'a>(&mut self, at: usize, key: &[u8], other: impl Fn(usize) -> &'a [u8]) {
+        if self.abbrevs.is_empty() {
+            self.prefix = key.into();
+        } else if !key.starts_with(&self.prefix) {
+            self.prefix = common_prefix(key, &self.prefix).into();
+            for (position, abbrev) in self.abbrevs.iter_mut().enumerate() {
+                *abbrev = abbreviate(&other(position)[self.prefix.len()..]);
+            }
+        }
+        if self.abbrevs.len() == self.abbrevs.capacity() {
+            self.abbrevs
+                .reserve_exact(GROWTH.max(self.abbrevs.len() / 8));
+        }
+        self.abbrevs
+            .insert(at, abbreviate(&key[self.prefix.len()..]));
+    }
+
+    pub(super) fn remove(&mut self, at: usize) {
+        self.abbrevs.remove(at);
+    }
+
+    /// Keeps only the keys for which the answer is true, in order.
+    pub(super) fn retain(&mut self, mut keep: impl FnMut(usize) -> bool) {
+        let mut position = 0;
+        self.abbrevs.retain(|_| {
+            position += 1;
+            keep(position - 1)
+        });
+    }
+
+    pub(super) fn shrink(&mut self) {
+        self.abbrevs.shrink_to_fit();
+    }
+
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.prefix.len() + self.abbrevs.capacity() * size_of::<u64>()
+    }
+
+    /// Panics unless these are the numbers of these keys.
+    pub(super) fn check<'a>(&self, len: usize, key: impl Fn(usize) -> &'a [u8]) {
+        assert_eq!(self.abbrevs.len(), len, "one number a key");
+        for (position, abbrev) in self.abbrevs.iter().enumerate() {
+            let rest = key(position).strip_prefix(&*self.prefix);
+            let rest = rest.expect("all keys begin with the prefix");
+            assert_eq!(*abbrev, abbreviate(rest), "the number of a key");
+        }
+    }
+}
+
+/// How many of the sorted numbers are less than this one.
+///
+/// A leaf is seldom in the cache, and each step of a binary search waits for memory before the next one is known. Here are
+/// two steps, whose loads go on side by side: the ends of all blocks, and one block.
+fn count_below(abbrevs: &[u64], abbrev: u64) -> usize {
+    // Longer lists are those above the leaves, which every search keeps in the cache.
+    if abbrevs.len() > BLOCK * BLOCK {
+        return abbrevs.partition_point(|other| *other < abbrev);
+    }
+    let blocks = abbrevs.chunks_exact(BLOCK);
+    let start = BLOCK * blocks.filter(|block| block[BLOCK - 1] < abbrev).count();
+    let block = abbrevs[start..].iter().take(BLOCK);
+    start + block.filter(|other| **other < abbrev).count()
+}
+
+pub(super) fn common_prefix<'a>(one: &'a [u8], other: &[u8]) -> &'a [u8] {
+    let len = one.iter().zip(other).take_while(|(a, b)| a == b).count();
+    &one[..len]
+}
+
+fn abbreviate(rest: &[u8]) -> u64 {
+    if let Some(abbrev) = rest.first_chunk() {
+        return u64::from_be_bytes(*abbrev);
+    }
+    let mut abbrev = [0; 8];
+    abbrev[..rest.len()].copy_from_slice(rest);
+    u64::from_be_bytes(abbrev)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn count_below_matches_binary_search() {
+        for len in 0..=BLOCK * BLOCK + 1 {
+            let abbrevs: Vec<_> = (0..len as u64).map(|it| 1 + it / 2 * 2).collect();
+            for abbrev in 0..len as u64 + 2 {
+                let found = abbrevs.partition_point(|other| *other < abbrev);
+                assert_eq!(count_below(&abbrevs, abbrev), found, "{abbrev} among {len}");
+            }
+        }
+    }
+}

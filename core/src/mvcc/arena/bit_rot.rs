@@ -1,0 +1,34 @@
+//! For simulations, whose files are no maps: what a change on the disk does to a value that is borrowed from it.
+
+use std::sync::Arc;
+
+use super::Arena;
+use crate::mvcc::codec::Base;
+
+impl Arena {
+    /// See [`crate::mvcc::View::rot_borrowed`].
+    pub(in crate::mvcc) fn corrupt_file_backed_value(
+        &mut self,
+        path: &str,
+        mut random_below: impl FnMut(usize) -> usize,
+    ) -> bool {
+        let chunks = self.chunks.iter_mut().flatten();
+        let bases = chunks.flat_map(|chunk| chunk.bases.iter_mut().flatten());
+        let is_in_file =
+            |base: &&mut Arc<Base>| base.source().is_some_and(|it| path.starts_with(&it.name));
+        let mut candidates: Vec<_> = bases.filter(is_in_file).collect();
+        if candidates.is_empty() {
+            return false;
+        }
+        let base = candidates.swap_remove(random_below(candidates.len()));
+        let Base::FileBacked { value, source } = &**base else {
+            unreachable!("it has a source")
+        };
+        let (mut value, source) = (value.to_vec(), Arc::clone(source));
+        let bit = random_below(8 * value.len());
+        value[bit / 8] ^= 1 << (bit % 8);
+        let value = value.into();
+        *base = Arc::new(Base::FileBacked { value, source });
+        true
+    }
+}

@@ -1,0 +1,520 @@
+//! Packed records: a long value is told by a [`Base`], the rest of its record stays as it was.
+//!
+//! So the key, the numbers and the checksum of a packed record are there without opening it; only a reader of the value
+//! pays for it. The record that comes out is the one that went in, byte by byte, which its checksum confirms each time.
+//!
+//! ```text
+//! head                                          difference           tail      trailer
+//! 0a key  10 create  18 modified  .. 2a length  empty for the base   30 lease  length of the tail, CRC-32C
+//! ```
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_proto::mvccpb::KeyValue;
+
+use super::backing_file::BackingFile;
+use super::checksum;
+use super::codec::{Base, Dictionary, ZstdEncoder};
+use super::record::{self, Fields};
+
+/// A byte for the length of the tail, and the checksum.
+const TRAILER_BYTES: usize = 5;
+
+/// A difference is at most this fraction of its base; a value that has drifted further becomes a base itself. That also
+/// bounds what a key takes in vain once its history is compacted.
+const DELTA_RATIO_MIN: usize = 3;
+
+/// After so many differences in a row that were too long, only one value in as many is tried.
+const MISSES_MAX: usize = 8;
+
+/// A record as it lies in the arena, which outlives the lock and is opened without it.
+#[derive(Clone, Debug)]
+pub(crate) struct StoredRecord {
+    pub(super) bytes: Bytes,
+    /// If it is packed.
+    pub(super) base: Option<Arc<Base>>,
+}
+
+impl StoredRecord {
+    /// A record whose value stays where it is; `None` for one that cannot be packed.
+    pub(super) fn file_backed(encoded: &Bytes, source: &Arc<BackingFile>) -> Option<Self> {
+        let plain = InlineParts::parse(encoded)?;
+        let value = encoded.slice_ref(plain.value);
+        Some(Self::from_file_parts(plain.head, value, plain.tail, source))
+    }
+
+    /// The same of a record in memory, whose value is to be read from there; `None` if that holds another one.
+    pub(super) fn file_backed_if_equal(
+        encoded: &[u8],
+        value: Bytes,
+        source: &Arc<BackingFile>,
+    ) -> Option<Self> {
+        let plain = InlineParts::parse(encoded).filter(|plain| plain.value == value)?;
+        Some(Self::from_file_parts(plain.head, value, plain.tail, source))
+    }
+
+    /// The same of a put, whose value is not empty.
+    pub(super) fn file_backed_put(
+        key: &[u8],
+        metadata: &Fields,
+        value: Bytes,
+        source: &Arc<BackingFile>,
+    ) -> Self {
+        let mut inline = Vec::with_capacity(record::len_max(key, &[]));
+        record::encode_head(&mut inline, key, metadata, value.len());
+        let head_len = inline.len();
+        record::encode_tail(&mut inline, metadata);
+        let (head, tail) = inline.split_at(head_len);
+        Self::from_file_parts(head, value, tail, source)
+    }
+
+    fn from_file_parts(head: &[u8], value: Bytes, tail: &[u8], source: &Arc<BackingFile>) -> Self {
+        let parts = [head, &value, tail].into_iter();
+        let checksum = parts.fold(0, crc32c::crc32c_append).to_le_bytes();
+        let tail_len = u8::try_from(tail.len()).expect("a packed record has a short tail");
+        let source = Arc::clone(source);
+        Self {
+            bytes: [head, tail, &[tail_len], &checksum].concat().into(),
+            base: Some(Arc::new(Base::FileBacked { value, source })),
+        }
+    }
+
+    /// Goes on with a CRC-32C over the record that was put, without opening it.
+    pub(super) fn append_checksum(&self, crc: u32) -> u32 {
+        match self.base {
+            None => crc32c::crc32c_append(crc, &self.bytes),
+            Some(_) => append_checksum(crc, &self.bytes),
+        }
+    }
+
+    pub(crate) fn key(&self) -> &[u8] {
+        record::key(&self.bytes)
+    }
+
+    pub(super) fn lease(&self) -> i64 {
+        fields(&self.bytes, self.is_out_of_line()).lease
+    }
+
+    pub(super) fn into_key(self) -> Bytes {
+        self.bytes.slice_ref(self.key())
+    }
+
+    /// The record that was put.
+    pub(crate) fn into_encoded(self) -> Bytes {
+        match self.base {
+            None => self.bytes,
+            Some(base) => reassemble(&self.bytes, &base),
+        }
+    }
+
+    /// The length of the record that was put.
+    pub(super) fn record_len(&self) -> usize {
+        match self.base {
+            None => self.bytes.len(),
+            Some(_) => record_len(&self.bytes),
+        }
+    }
+
+    /// Appends the record that was put.
+    pub(super) fn append_to(&self, out: &mut Vec<u8>) {
+        match &self.base {
+            None => out.extend_from_slice(&self.bytes),
+            Some(base) => append(&self.bytes, base, out),
+        }
+    }
+
+    /// The message. A borrowed value is fetched alone; [`Self::open`] and [`Self::append_to`] let the disk read ahead.
+    pub(super) fn decode(self) -> KeyValue {
+        if let Some(Base::FileBacked { value, source }) = self.base.as_deref() {
+            source.fetch(value);
+        }
+        record::decode(self.into_encoded())
+    }
+
+    /// The message without its value, which is not opened.
+    pub(super) fn decode_without_value(self) -> KeyValue {
+        let fields = fields(&self.bytes, self.base.is_some());
+        KeyValue {
+            lease: fields.lease,
+            ..record::metadata(&self.bytes, &fields)
+        }
+    }
+
+    /// What the index alone would know: the message without value and lease.
+    pub(super) fn decode_key_only(self) -> KeyValue {
+        KeyValue {
+            lease: 0,
+            ..self.decode_without_value()
+        }
+    }
+
+    /// Whether it keeps a file mapped.
+    pub(super) fn is_file_backed(&self) -> bool {
+        self.base.as_ref().is_some_and(|base| base.is_file_backed())
+    }
+
+    /// Whether its value costs something.
+    pub(super) fn is_out_of_line(&self) -> bool {
+        self.base.is_some()
+    }
+}
+
+/// The parts of a packed record.
+struct OutOfLineParts<'a> {
+    /// The numbers, without a value.
+    fields: Fields,
+    head: &'a [u8],
+    value_len: usize,
+    delta: &'a [u8],
+    tail: &'a [u8],
+    checksum: u32,
+}
+
+impl<'a> OutOfLineParts<'a> {
+    fn parse(stored: &'a [u8]) -> Self {
+        let (rest, trailer) = stored.split_at(stored.len() - TRAILER_BYTES);
+        let (rest, tail) = rest.split_at(rest.len() - usize::from(trailer[0]));
+        let (mut fields, start, value_len) =
+            record::parse_head(rest).expect("a packed record has a value");
+        record::parse_tail(tail, &mut fields).expect("a packed record was read before");
+        let (head, delta) = rest.split_at(start);
+        Self {
+            fields,
+            head,
+            value_len,
+            delta,
+            tail,
+            checksum: u32::from_le_bytes(trailer[1..].try_into().expect("four bytes")),
+        }
+    }
+
+    /// The length of the record that was put.
+    fn record_len(&self) -> usize {
+        self.head.len() + self.value_len + self.tail.len()
+    }
+}
+
+/// The fields of a record; if it is packed, without its value.
+pub(super) fn fields(stored: &[u8], is_out_of_line: bool) -> Fields {
+    if is_out_of_line {
+        OutOfLineParts::parse(stored).fields
+    } else {
+        record::fields(stored)
+    }
+}
+
+/// The length of the record that was put.
+pub(super) fn record_len(stored: &[u8]) -> usize {
+    OutOfLineParts::parse(stored).record_len()
+}
+
+/// Goes on with a CRC-32C over the record that was put, without opening it.
+pub(super) fn append_checksum(crc: u32, stored: &[u8]) -> u32 {
+    let parts = OutOfLineParts::parse(stored);
+    checksum::combine(crc, parts.checksum, parts.record_len())
+}
+
+fn reassemble(stored: &[u8], base: &Base) -> Bytes {
+    let mut record = Vec::new();
+    append(stored, base, &mut record);
+    Bytes::from(record)
+}
+
+/// Appends the record that was put.
+///
+/// # Panics
+/// If its value is another one by now. The member has lost data then, and must not go on.
+pub(super) fn append(stored: &[u8], base: &Base, out: &mut Vec<u8>) {
+    let is_intact = assemble(stored, out, |delta, out| match delta {
+        [] => base.append_to(out),
+        _ => base.decompressed().append_with_delta(delta, out),
+    });
+    if let Some(source) = base.source() {
+        assert!(
+            is_intact,
+            "{}: the value of revision {} has changed on the disk since the file was verified; \
+             the file is corrupt",
+            source.name,
+            fields(stored, true).modified
+        );
+    }
+    assert!(
+        is_intact,
+        "a compressed record does not decompress to its original"
+    );
+}
+
+/// Appends the record whose value `append_value` makes of the difference; whether that is the one that was put.
+fn assemble(
+    stored: &[u8],
+    out: &mut Vec<u8>,
+    append_value: impl FnOnce(&[u8], &mut Vec<u8>),
+) -> bool {
+    let parts = OutOfLineParts::parse(stored);
+    let start = out.len();
+    out.reserve(parts.record_len());
+    out.extend_from_slice(parts.head);
+    append_value(parts.delta, out);
+    out.extend_from_slice(parts.tail);
+    (out.len() - start, crc32c::crc32c(&out[start..])) == (parts.record_len(), parts.checksum)
+}
+
+/// A record that can be packed.
+struct InlineParts<'a> {
+    encoded: &'a [u8],
+    head: &'a [u8],
+    value: &'a [u8],
+    tail: &'a [u8],
+    tail_len: u8,
+}
+
+impl<'a> InlineParts<'a> {
+    fn parse(encoded: &'a [u8]) -> Option<Self> {
+        let value = record::fields(encoded).value;
+        let (_, start, len) = record::parse_head(encoded)?;
+        // A record of a strange writer may hold two values; the second one counts, and the first would be lost.
+        if value != (start..start + len) {
+            return None;
+        }
+        let tail = &encoded[value.end..];
+        Some(Self {
+            encoded,
+            head: &encoded[..start],
+            value: &encoded[value],
+            tail,
+            tail_len: u8::try_from(tail.len()).ok()?,
+        })
+    }
+
+    /// Appends it packed. Nothing takes a record's place that does not open to it.
+    fn write_out_of_line(
+        &self,
+        delta: &[u8],
+        out: &mut Vec<u8>,
+        append_value: impl FnOnce(&[u8], &mut Vec<u8>),
+    ) {
+        let start = out.len();
+        let checksum = crc32c::crc32c(self.encoded).to_le_bytes();
+        for part in [self.head, delta, self.tail, &[self.tail_len], &checksum] {
+            out.extend_from_slice(part);
+        }
+        let mut restored = Vec::new();
+        let is_intact = assemble(&out[start..], &mut restored, append_value);
+        assert!(
+            is_intact && restored == self.encoded,
+            "a compressed record does not decompress to its original"
+        );
+    }
+}
+
+/// Packs records.
+#[derive(Debug)]
+pub(super) struct RecordCompressor {
+    compressor: ZstdEncoder,
+    value_bytes_min: usize,
+    require_savings: bool,
+    /// Updates since the last one that was packed as a difference.
+    misses: usize,
+}
+
+impl RecordCompressor {
+    /// One for values that are at least so long and, with `gain_wanted`, become shorter by an eighth.
+    pub(super) fn new(value_bytes_min: usize, require_savings: bool) -> Self {
+        Self {
+            compressor: ZstdEncoder::default(),
+            value_bytes_min,
+            require_savings,
+            misses: 0,
+        }
+    }
+
+    /// Appends the packed record and returns its base: `earlier` if the value is much like that, else a new one. Appends
+    /// nothing if it returns none.
+    pub(super) fn compress(
+        &mut self,
+        encoded: &[u8],
+        previous_base: Option<Arc<Base>>,
+        dictionary: Option<&Dictionary>,
+        out: &mut Vec<u8>,
+    ) -> Option<Arc<Base>> {
+        let plain =
+            InlineParts::parse(encoded).filter(|it| it.value.len() >= self.value_bytes_min)?;
+        // A value that has shrunk must neither keep a long base alive nor be read at its price.
+        let fits = |base: &Arc<Base>| base.value_len() * 4 <= plain.value.len() * 5;
+        if let Some(base) = previous_base.filter(fits) {
+            let should_try = self.misses < MISSES_MAX || self.misses.is_multiple_of(MISSES_MAX);
+            if should_try && self.compress_as_delta(&plain, &base, out) {
+                self.misses = 0;
+                return Some(base);
+            }
+            self.misses += 1;
+        }
+        let base = self.compressor.compress_base(plain.value, dictionary);
+        if self.require_savings && base.compressed_len() + TRAILER_BYTES > plain.value.len() / 8 * 7
+        {
+            return None;
+        }
+        plain.write_out_of_line(&[], out, |_, out| base.append_to(out));
+        Some(Arc::new(base))
+    }
+
+    fn compress_as_delta(
+        &mut self,
+        plain: &InlineParts<'_>,
+        base: &Base,
+        out: &mut Vec<u8>,
+    ) -> bool {
+        let decompressed = base.decompressed();
+        let delta = self.compressor.compress_delta(plain.value, &decompressed);
+        if self.require_savings && delta.len() * DELTA_RATIO_MIN > base.compressed_len() {
+            return false;
+        }
+        plain.write_out_of_line(delta, out, |delta, out| {
+            decompressed.append_with_delta(delta, out);
+        });
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn encoded(key: &[u8], value: &[u8], lease: i64) -> Vec<u8> {
+        let metadata = Fields {
+            create: 3,
+            modified: 500,
+            version: 7,
+            lease,
+            ..Fields::default()
+        };
+        let mut out = Vec::new();
+        record::encode(&mut out, key, &metadata, value);
+        out
+    }
+
+    proptest! {
+        #[test]
+        fn compressed_record_behaves_like_the_original(
+            key in proptest::collection::vec(any::<u8>(), 0..40),
+            value in proptest::collection::vec(0u8..4, 1..6000),
+            lease in any::<i64>(), before in any::<u32>(), with_dictionary in any::<bool>(),
+            previous_base in proptest::option::of(proptest::collection::vec(0u8..4, 1..3000)),
+        ) {
+            let plain = encoded(&key, &value, lease);
+            let mut encoder = RecordCompressor::new(1, false);
+            let content = [b"\0", &value[value.len() / 2..]].concat();
+            let dictionary = Dictionary::new(&content).filter(|_| with_dictionary);
+            let previous_base = previous_base.map(|it| Arc::new(ZstdEncoder::default().compress_base(&it, dictionary.as_ref())));
+            let mut compressed = b"before".to_vec();
+            let base = encoder.compress(&plain, previous_base, dictionary.as_ref(), &mut compressed);
+            prop_assert!(base.is_some());
+            drop(dictionary);
+            let compressed = Bytes::from(compressed).slice(6..);
+            prop_assert_eq!(record_len(&compressed), plain.len());
+            prop_assert_eq!(append_checksum(before, &compressed), crc32c::crc32c_append(before, &plain));
+            let stored = StoredRecord { bytes: compressed, base };
+            let message = record::decode(Bytes::from(plain.clone()));
+            prop_assert_eq!(stored.key(), &key[..]);
+            let metadata = KeyValue { value: Bytes::new(), ..message.clone() };
+            prop_assert_eq!(stored.clone().decode_without_value(), metadata);
+            prop_assert_eq!(stored.clone().decode(), message);
+            prop_assert_eq!(stored.into_encoded(), plain);
+        }
+    }
+
+    /// Bytes of which so many bits each are random.
+    fn noise(mut random: u64, bits: u32, len: usize) -> Vec<u8> {
+        std::iter::repeat_with(|| {
+            random = random
+                .wrapping_mul(6_364_136_223_846_793_005)
+                .wrapping_add(1);
+            (random >> (64 - bits)) as u8
+        })
+        .take(len)
+        .collect()
+    }
+
+    /// For each value after the first, whether it is packed as a difference from the base of the one before.
+    fn delta_flags(versions: &[Vec<u8>]) -> Vec<bool> {
+        let mut encoder = RecordCompressor::new(1, true);
+        let mut bases: Vec<Arc<Base>> = Vec::new();
+        for value in versions {
+            let (plain, mut stored) = (encoded(b"k", value, 0), Vec::new());
+            let base = encoder.compress(&plain, bases.last().cloned(), None, &mut stored);
+            let base = base.expect("it can be compressed");
+            assert_eq!(reassemble(&stored, &base), plain);
+            bases.push(base);
+        }
+        let pairs = bases.windows(2);
+        pairs.map(|pair| Arc::ptr_eq(&pair[0], &pair[1])).collect()
+    }
+
+    #[test]
+    fn update_is_a_delta_while_it_is_similar_to_its_base() {
+        for len in [2_000, 1_000_000] {
+            let first = noise(1, 4, len);
+            let changed = |bytes| [&noise(2, 4, bytes), &first[bytes..]].concat();
+            let (drifted, shrunk) = (changed(len / 2), noise(2, 4, len / 2));
+            let versions = [changed(0), changed(9), changed(99), drifted, shrunk];
+            assert_eq!(delta_flags(&versions), [true, true, false, false]);
+        }
+    }
+
+    #[test]
+    fn delta_attempts_back_off_after_misses_and_recover() {
+        let version = |number: u64| noise(1 + number.min(10), 4, 2_000);
+        let found = delta_flags(&(0..20).map(version).collect::<Vec<_>>());
+        assert_eq!(found, [vec![false; 16], vec![true; 3]].concat());
+    }
+
+    #[test]
+    fn value_may_start_with_the_zstd_dictionary_magic() {
+        let value = [&0xec30_a437_u32.to_le_bytes()[..], &noise(1, 4, 2_000)].concat();
+        assert_eq!(delta_flags(&[value.clone(), value]), [true]);
+    }
+
+    #[test]
+    fn small_and_incompressible_values_are_not_compressed() {
+        let is_out_of_line = |value: &[u8]| {
+            let (plain, mut out) = (encoded(b"k", value, 0), Vec::new());
+            let base = RecordCompressor::new(1000, true).compress(&plain, None, None, &mut out);
+            assert_eq!(out.is_empty(), base.is_none());
+            base.is_some()
+        };
+        assert!(!is_out_of_line(&noise(1, 8, 5000)));
+        assert!(!is_out_of_line(&[0; 999]));
+        assert!(is_out_of_line(&[0; 1000]));
+    }
+
+    #[test]
+    fn record_with_two_values_is_not_compressed() {
+        let twice = [encoded(b"k", &[1; 100], 0), encoded(b"", &[2; 100], 0)].concat();
+        assert!(record::parse(&twice).is_some());
+        let base = RecordCompressor::new(1, false).compress(&twice, None, None, &mut Vec::new());
+        assert!(base.is_none());
+    }
+
+    #[test]
+    #[should_panic(expected = "does not decompress to its original")]
+    fn wrong_base_is_detected() {
+        let (plain, mut stored) = (encoded(b"key", b"some value", 0), Vec::new());
+        RecordCompressor::new(1, false).compress(&plain, None, None, &mut stored);
+        reassemble(
+            &stored,
+            &ZstdEncoder::default().compress_base(b"same value", None),
+        );
+    }
+
+    #[test]
+    #[should_panic(expected = "does not decompress to its original")]
+    fn corrupt_record_is_detected() {
+        let (plain, mut stored) = (encoded(b"key", b"some value", 0), Vec::new());
+        let base = RecordCompressor::new(1, false).compress(&plain, None, None, &mut stored);
+        stored[2] ^= 1;
+        reassemble(&stored, &base.expect("packed"));
+    }
+}

@@ -1,0 +1,245 @@
+//! The files that lend values: the newest image, closed segments, and older ones as long as anybody has a value of them.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_proto::decode;
+use quorate_proto::etcdserverpb as pb;
+use quorate_proto::etcdserverpb::request_op::Request;
+
+use crate::checkpoint::{DATABASE, DIRECTORY, Lookup, snap};
+use crate::disk::Disk;
+use crate::mvcc::{BackingFile, ValueLocator};
+use crate::types::Index;
+use crate::wal::{self, ClosedSegment};
+
+/// The values of a chunk are looked for in so many segments, the last of those that it was filled from. Hardly any has more.
+const SEGMENTS_MAX: usize = 4;
+
+/// What is known of the disk, as of the last look.
+#[derive(Debug)]
+pub(super) struct BackingFiles<D> {
+    disk: D,
+    log: wal::Options,
+    pub(super) value_bytes_min: usize,
+    /// The newest `.snap` file, which comes after its image; none before the first look.
+    snap: Option<String>,
+    checkpoint: Option<(Lookup, Arc<BackingFile>)>,
+    closed: Vec<ClosedSegment>,
+    /// Those of them that the values may be in which are asked for now.
+    candidates: Vec<ClosedSegment>,
+    /// Those that were read last.
+    indexed: VecDeque<IndexedSegment>,
+    /// All that are mapped, oldest first, each with its last entry. The last reference is always this one: to unmap a file
+    /// that has no name any more frees its space, which no writer or reader is to wait for.
+    mapped: Vec<(Index, Arc<BackingFile>)>,
+}
+
+/// The long values in a segment, by length and checksum.
+#[derive(Debug)]
+struct IndexedSegment {
+    closed: ClosedSegment,
+    source: Arc<BackingFile>,
+    values: BTreeMap<(usize, u32), Bytes>,
+}
+
+impl<D: Disk> BackingFiles<D> {
+    pub(super) fn new(disk: D, log: wal::Options, value_bytes_min: usize) -> Self {
+        Self {
+            disk,
+            log,
+            value_bytes_min,
+            snap: None,
+            checkpoint: None,
+            closed: Vec::new(),
+            candidates: Vec::new(),
+            indexed: VecDeque::new(),
+            mapped: Vec::new(),
+        }
+    }
+
+    pub(super) fn is_unused(&self) -> bool {
+        self.mapped.is_empty()
+    }
+
+    #[cfg(test)]
+    pub(super) fn mapped_count(&self) -> usize {
+        self.mapped.len()
+    }
+
+    pub(super) fn checkpoint_index(&self) -> Option<Index> {
+        self.checkpoint
+            .as_ref()
+            .map(|(checkpoint, _)| checkpoint.index)
+    }
+
+    /// The last entry whose values they have.
+    pub(super) fn last(&self) -> Option<Index> {
+        let wal_last = self.closed.last().map(|segment| segment.last);
+        wal_last.max(self.checkpoint_index())
+    }
+
+    /// Whether any still lends of which the image has all values.
+    pub(super) fn has_outdated(&self) -> bool {
+        let Some((checkpoint, newest)) = &self.checkpoint else {
+            return false;
+        };
+        let mut in_use = self.mapped.iter().filter(|it| is_in_use(&it.1));
+        in_use.any(|(last, source)| *last <= checkpoint.index && !Arc::ptr_eq(source, newest))
+    }
+
+    /// Gives back the memory of what was read.
+    pub(super) fn release(&self) {
+        self.mapped.iter().for_each(|(_, source)| source.release());
+    }
+
+    /// Looks what is on the disk; whether there is a new image.
+    pub(super) fn refresh(&mut self) -> bool {
+        self.closed = wal::closed_segments(&self.disk, &self.log).unwrap_or_default();
+        let is_new = self.open_new_checkpoint().is_some();
+        let index = self.checkpoint_index();
+        self.indexed.retain(|it| Some(it.closed.last) > index);
+        // A few at a time: a device that is told of much free space does nothing else meanwhile.
+        let unmap_max = self.mapped.len().div_ceil(8);
+        let unused = self.mapped.extract_if(.., |it| !is_in_use(&it.1));
+        unused.take(unmap_max).for_each(drop);
+        is_new
+    }
+
+    /// The places in the image alone.
+    pub(super) fn checkpoint_only(&self) -> impl ValueLocator {
+        CheckpointOnly(self.checkpoint.as_ref())
+    }
+
+    /// The name of the newest `.snap` file, empty if there is none. `None` if the listing fails.
+    pub(super) fn newest_snap(&self) -> Option<String> {
+        let names = self.disk.list(DIRECTORY).ok()?;
+        let newest = names.into_iter().rfind(|name| snap::is_file_name(name));
+        Some(newest.unwrap_or_default())
+    }
+
+    /// `None` unless there is a new one.
+    fn open_new_checkpoint(&mut self) -> Option<()> {
+        let newest = self.newest_snap()?;
+        if self.snap.as_ref() == Some(&newest) {
+            return None;
+        }
+        let content = self.disk.map(DATABASE).ok()?;
+        self.snap = Some(newest);
+        let checkpoint = Lookup::open(content.bytes().clone()).ok()?;
+        if self.checkpoint_index() == Some(checkpoint.index) {
+            return None;
+        }
+        let source = BackingFile::for_offloading(DATABASE, content);
+        self.mapped.push((checkpoint.index, Arc::clone(&source)));
+        self.checkpoint = Some((checkpoint, source));
+        Some(())
+    }
+
+    fn read_segment(&mut self, closed: ClosedSegment) -> Option<()> {
+        let content = self.disk.map(&closed.path).ok()?;
+        let mut values = BTreeMap::new();
+        let data = wal::entries_in(content.bytes()).filter_map(|entry| entry.data);
+        let large = data.filter(|data| data.len() >= self.value_bytes_min);
+        for request in large.filter_map(|data| decode(data).ok()) {
+            let large = values_of(request).filter(|it| it.len() >= self.value_bytes_min);
+            values.extend(large.map(|value| (fingerprint(&value), value)));
+        }
+        let source = BackingFile::for_offloading(&closed.path, content);
+        self.mapped.push((closed.last, Arc::clone(&source)));
+        if self.indexed.len() == SEGMENTS_MAX {
+            self.indexed.pop_front();
+        }
+        self.indexed.push_back(IndexedSegment {
+            closed,
+            source,
+            values,
+        });
+        Some(())
+    }
+}
+
+impl<D: Disk> ValueLocator for BackingFiles<D> {
+    fn select_entries(&mut self, first: Index, last: Index) {
+        // What the image has is not taken from a segment, which may be purged at any time.
+        let first = first.max(self.checkpoint_index().map_or(first, Index::next));
+        let overlaps = |it: &&ClosedSegment| first <= last && it.first <= last && it.last >= first;
+        let overlapping = self.closed.iter().rev().filter(overlaps).take(SEGMENTS_MAX);
+        self.candidates = overlapping.cloned().collect();
+    }
+
+    fn is_outdated(&self, source: &Arc<BackingFile>) -> bool {
+        self.checkpoint_only().is_outdated(source)
+    }
+
+    fn find_record(&self, revision: (i64, i64)) -> Option<(Bytes, &Arc<BackingFile>)> {
+        put_at(self.checkpoint.as_ref(), revision)
+    }
+
+    fn find_value(&mut self, value: &[u8]) -> Option<(Bytes, &Arc<BackingFile>)> {
+        while let Some(closed) = self.candidates.pop() {
+            if self.indexed.iter().all(|it| it.closed != closed) {
+                self.read_segment(closed);
+            }
+        }
+        let wanted = fingerprint(value);
+        let mut read = self.indexed.iter().rev();
+        read.find_map(|it| Some((it.values.get(&wanted)?.clone(), &it.source)))
+    }
+}
+
+struct CheckpointOnly<'a>(Option<&'a (Lookup, Arc<BackingFile>)>);
+
+impl ValueLocator for CheckpointOnly<'_> {
+    fn select_entries(&mut self, _: Index, _: Index) {}
+
+    fn is_outdated(&self, source: &Arc<BackingFile>) -> bool {
+        self.0
+            .is_some_and(|(_, newest)| !Arc::ptr_eq(source, newest))
+    }
+
+    fn find_record(&self, revision: (i64, i64)) -> Option<(Bytes, &Arc<BackingFile>)> {
+        put_at(self.0, revision)
+    }
+
+    fn find_value(&mut self, _: &[u8]) -> Option<(Bytes, &Arc<BackingFile>)> {
+        None
+    }
+}
+
+fn put_at(
+    checkpoint: Option<&(Lookup, Arc<BackingFile>)>,
+    (main, sub): (i64, i64),
+) -> Option<(Bytes, &Arc<BackingFile>)> {
+    let (checkpoint, source) = checkpoint?;
+    Some((checkpoint.get_put(main, sub)?, source))
+}
+
+/// Whether anybody has it besides [`Files::mapped`].
+fn is_in_use(source: &Arc<BackingFile>) -> bool {
+    Arc::strong_count(source) > 1
+}
+
+fn fingerprint(value: &[u8]) -> (usize, u32) {
+    (value.len(), crc32c::crc32c(value))
+}
+
+/// The values that a request may put.
+fn values_of(request: pb::InternalRaftRequest) -> impl Iterator<Item = Bytes> {
+    let put = request.put.map(Request::RequestPut);
+    let txn = request.txn.map(Request::RequestTxn);
+    let mut stack: Vec<_> = put.into_iter().chain(txn).collect();
+    std::iter::from_fn(move || {
+        loop {
+            match stack.pop()? {
+                Request::RequestPut(put) => return Some(put.value),
+                Request::RequestTxn(txn) => {
+                    let operations = txn.success.into_iter().chain(txn.failure);
+                    stack.extend(operations.filter_map(|it| it.request));
+                }
+                _ => {}
+            }
+        }
+    })
+}

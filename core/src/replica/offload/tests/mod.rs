@@ -1,0 +1,312 @@
+//! Where values lie, and that every answer stays the same.
+
+mod slow_readers;
+
+use bytes::Bytes;
+use prost::Message as _;
+use quorate_proto::etcdserverpb as pb;
+use quorate_proto::etcdserverpb::request_op::Request;
+use quorate_proto::raftpb::Entry;
+
+use super::*;
+use crate::boundary::Write;
+use crate::checkpoint::crash_disk::contents;
+use crate::checkpoint::{DATABASE, Job};
+use crate::mvcc::{Row, Store};
+use crate::types::{ClusterId, Index, LeaseId, MemberId, Revision};
+use crate::wal::tests::disk::{Random, TestDisk};
+use crate::wal::{Metadata, Wal};
+use crate::{apply, lease};
+
+const VALUE_BYTES: usize = 3_000;
+const PUTS: usize = 60;
+const ALL_BYTES: usize = PUTS * VALUE_BYTES;
+
+fn log() -> wal::Options {
+    wal::Options {
+        segment_bytes: 4 * VALUE_BYTES as u64,
+        ..wal::Options::default()
+    }
+}
+
+/// A store with its files, and a second one that has all in memory.
+struct Member {
+    disk: TestDisk,
+    wal: Wal<TestDisk>,
+    store: Store,
+    oracle: Store,
+    offloader: Offloader<TestDisk>,
+    random: Random,
+    index: u64,
+}
+
+impl Member {
+    fn new() -> Self {
+        let (mut disk, store) = (TestDisk::default(), Store::new());
+        crate::replica::prepare(&mut disk).unwrap();
+        let metadata = Metadata {
+            member: MemberId(1),
+            cluster: ClusterId(7),
+        };
+        let mut offloader = Offloader::new(&store.view(), disk.clone(), log());
+        offloader.resident_bytes = 0;
+        Self {
+            wal: Wal::create(disk.clone(), log(), metadata).unwrap(),
+            disk,
+            store,
+            oracle: Store::new(),
+            offloader,
+            random: Random(1),
+            index: 0,
+        }
+    }
+
+    fn random_bytes(&mut self, len: usize) -> Vec<u8> {
+        (0..len).map(|_| self.random.below(256) as u8).collect()
+    }
+
+    /// Every second one is in a transaction inside another.
+    fn put(&mut self, key: &str, value: &[u8]) {
+        self.index += 1;
+        let put = pb::PutRequest {
+            key: Bytes::copy_from_slice(key.as_bytes()),
+            value: Bytes::copy_from_slice(value),
+            ..Default::default()
+        };
+        let or_else = |request| pb::TxnRequest {
+            failure: vec![pb::RequestOp {
+                request: Some(request),
+            }],
+            ..Default::default()
+        };
+        let mut request = pb::InternalRaftRequest::default();
+        if self.index.is_multiple_of(2) {
+            request.put = Some(put);
+        } else {
+            let inner = or_else(Request::RequestPut(put));
+            request.txn = Some(or_else(Request::RequestTxn(inner)));
+        }
+        let write = Write {
+            entries: vec![Entry::normal(2, self.index, request.encode_to_vec().into())],
+            ..Write::default()
+        };
+        self.wal.append(&write).unwrap();
+        self.wal.flush().unwrap();
+        self.store.begin_entry(Index(self.index));
+        for store in [&mut self.store, &mut self.oracle] {
+            store.begin().put(key.as_bytes(), value, LeaseId(0));
+        }
+    }
+
+    fn put_random(&mut self, count: usize) {
+        for number in 0..count {
+            let value = self.random_bytes(VALUE_BYTES);
+            self.put(&format!("{:02}", number % 20), &value);
+        }
+    }
+
+    fn checkpoint(&mut self) {
+        let job = Job::new(contents(self.index), &self.store.view());
+        job.write(&mut self.disk).unwrap();
+    }
+
+    fn compact(&mut self) {
+        for store in [&mut self.store, &mut self.oracle] {
+            store.compact(store.revision()).unwrap();
+            while !store.compact_step(1) {}
+        }
+    }
+
+    /// Until packer and lender have no more to do.
+    fn run_until_idle(&mut self) {
+        let mut compressor = self.store.view().compressor();
+        while compressor.step() {}
+        for _ in 0..3 * CLEANUP_POLLS {
+            self.offloader.poll();
+            while self.offloader.step() {}
+        }
+    }
+
+    fn memory_bytes(&self) -> usize {
+        self.store.view().memory_bytes()
+    }
+
+    fn assert_matches_oracle(&self) {
+        let all = |store: &Store| -> (Vec<Row>, _) {
+            let view = store.view();
+            (view.history((0, 0), usize::MAX), view.hash_kv(Revision(0)))
+        };
+        assert!(all(&self.store) == all(&self.oracle));
+    }
+
+    /// Changes a bit of this value in a file.
+    fn corrupt(&self, path: &str, value: &[u8]) {
+        let mut bytes = self.disk.bytes(path);
+        let at = bytes.windows(value.len()).position(|it| it == value);
+        bytes[at.expect("it is there") + value.len() / 2] ^= 1;
+        self.disk.put(path, &bytes);
+    }
+}
+
+#[test]
+fn incompressible_values_are_offloaded_to_closed_segments() {
+    let mut member = Member::new();
+    member.put_random(PUTS);
+    assert!(member.memory_bytes() > ALL_BYTES);
+    member.run_until_idle();
+    assert!(member.memory_bytes() < ALL_BYTES / 6);
+    member.assert_matches_oracle();
+}
+
+#[test]
+fn compressible_and_recent_values_stay_in_memory() {
+    let mut member = Member::new();
+    member.offloader.resident_bytes = ALL_BYTES / 2;
+    for number in 0..PUTS {
+        member.put("plain", &[number as u8; VALUE_BYTES]);
+    }
+    member.put_random(PUTS / 3);
+    member.checkpoint();
+    member.run_until_idle();
+    assert_eq!(member.offloader.files.mapped_count(), 0);
+
+    member.put_random(PUTS);
+    member.run_until_idle();
+    assert!((ALL_BYTES / 2..ALL_BYTES).contains(&member.memory_bytes()));
+}
+
+#[test]
+fn values_move_to_each_new_checkpoint_and_old_files_are_unmapped() {
+    let mut member = Member::new();
+    for _ in 0..3 {
+        member.put_random(PUTS);
+        member.run_until_idle();
+        assert!(member.offloader.files.mapped_count() > 10);
+        member.checkpoint();
+        member.run_until_idle();
+        assert_eq!(member.offloader.files.mapped_count(), 1);
+        member.assert_matches_oracle();
+    }
+    assert!(member.memory_bytes() < 3 * ALL_BYTES / 6);
+}
+
+#[test]
+fn rows_moved_by_compaction_do_not_pin_old_files() {
+    let mut member = Member::new();
+    for number in 0..PUTS {
+        let value = member.random_bytes(60);
+        member.put(&format!("stays-{number}"), &value);
+        for _ in 0..4 {
+            let value = member.random_bytes(60);
+            member.put("goes", &value);
+        }
+    }
+    member.run_until_idle();
+    member.checkpoint();
+    // In the middle of the walk.
+    member.offloader.poll();
+    (0..4).for_each(|_| assert!(member.offloader.step()));
+    member.compact();
+    member.offloader.resident_bytes = usize::MAX;
+    member.run_until_idle();
+    assert_eq!(member.offloader.files.mapped_count(), 1);
+    member.assert_matches_oracle();
+}
+
+#[test]
+fn checkpoint_backs_values_after_a_restart() {
+    let mut member = Member::new();
+    member.put_random(PUTS);
+    member.checkpoint();
+    let checkpoint = Bytes::from(member.disk.bytes(DATABASE)).into();
+    let lease = lease::Config::new(std::time::Duration::from_millis(100), 10, false);
+    member
+        .store
+        .replace(apply::load_state(checkpoint, lease).unwrap().store);
+    member.run_until_idle();
+    assert_eq!(member.offloader.files.mapped_count(), 1);
+    assert!(member.memory_bytes() < ALL_BYTES / 6);
+    member.assert_matches_oracle();
+}
+
+#[test]
+fn corrupt_copies_are_never_used() {
+    let mut member = Member::new();
+    let (first, second) = (
+        member.random_bytes(VALUE_BYTES),
+        member.random_bytes(VALUE_BYTES),
+    );
+    member.put("first", &first);
+    member.put_random(PUTS / 2);
+    member.put("second", &second);
+    member.put_random(PUTS / 2);
+    let segment = &wal::closed_segments(&member.disk, &log()).unwrap()[0].path;
+    member.corrupt(segment, &first);
+    member.run_until_idle();
+    member.assert_matches_oracle();
+
+    // One of them is in memory, the other is lent.
+    member.checkpoint();
+    member.corrupt(DATABASE, &first);
+    member.corrupt(DATABASE, &second);
+    member.run_until_idle();
+    member.assert_matches_oracle();
+    assert_eq!(
+        member.offloader.files.mapped_count(),
+        2,
+        "its segment stays"
+    );
+}
+
+#[test]
+fn checksum_collision_does_not_swap_values() {
+    let mut member = Member::new();
+    let one = member.random_bytes(VALUE_BYTES);
+    // The polynomial itself changes no checksum.
+    let mut other = one.clone();
+    for (byte, bits) in other.iter_mut().zip([0xf1, 0x76, 0xec, 0x05, 0x01]) {
+        *byte ^= bits;
+    }
+    assert_eq!(crc32c::crc32c(&one), crc32c::crc32c(&other));
+    member.put("key", &one);
+    member.put("key", &other);
+    member.put_random(PUTS);
+    member.run_until_idle();
+    member.assert_matches_oracle();
+}
+
+#[test]
+fn values_stay_in_memory_if_their_segments_are_deleted() {
+    let mut member = Member::new();
+    member.put_random(PUTS);
+    let mut compressor = member.store.view().compressor();
+    while compressor.step() {}
+    member.offloader.poll();
+    for segment in wal::closed_segments(&member.disk, &log()).unwrap() {
+        member.disk.remove(&segment.path).unwrap();
+    }
+    while member.offloader.step() {}
+    assert!(member.memory_bytes() > ALL_BYTES);
+    member.checkpoint();
+    member.run_until_idle();
+    assert!(member.memory_bytes() < ALL_BYTES / 6);
+    member.assert_matches_oracle();
+}
+
+#[test]
+#[should_panic(
+    expected = "member/wal/0000000000000000-0000000000000000.wal: the value of revision 2"
+)]
+fn corrupt_file_backed_value_panics_with_its_path() {
+    let mut member = Member::new();
+    member.put_random(PUTS);
+    member.run_until_idle();
+    let segment = &wal::closed_segments(&member.disk, &log()).unwrap()[0].path;
+    assert!(
+        member
+            .store
+            .view()
+            .corrupt_file_backed_value(segment, |_| 0)
+    );
+    member.assert_matches_oracle();
+}

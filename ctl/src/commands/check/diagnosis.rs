@@ -1,0 +1,415 @@
+//! From what a member says of itself to what is wrong with it, and what to do about that.
+
+use quorate_net::tls::Validity;
+use quorate_proto::etcdserverpb as pb;
+
+use super::clients;
+use super::metrics::Metrics;
+
+/// A healthy disk syncs within 10 ms; at this, elections are not far.
+const SYNC_SECONDS_MAX: f64 = 0.25;
+
+/// The mean of all syncs since the start, for servers that tell of no others.
+const MEAN_SYNC_SECONDS_MAX: f64 = 0.025;
+const SYNCS_MIN: f64 = 100.0;
+
+/// A healthy thread runs nearly all of the time in which it has work.
+const CPU_WAIT_RATIO_MAX: f64 = 0.75;
+
+/// One client that keeps a whole thread busy delays those whose connections are on the same one.
+const CLIENT_CPU_MAX: f64 = 0.75;
+
+/// Of what all clients cost.
+const CLIENT_SHARE_MAX: f64 = 0.8;
+
+/// Entries that a member may still have to apply.
+const LAG_MAX: u64 = 5_000;
+
+/// A backup that works is a few seconds behind.
+const BACKUP_SECONDS_MAX: f64 = 60.0;
+
+/// Of the quota, and of the files that may be open.
+const NEARLY_FULL_RATIO: f64 = 0.8;
+
+/// What a member has answered.
+#[derive(Debug)]
+pub(super) struct MemberState {
+    pub(super) status: pb::StatusResponse,
+    /// The page of metrics, if it could be had.
+    pub(super) metrics: Option<String>,
+}
+
+/// Something that is wrong, with what to do about it.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Finding {
+    pub(super) problem: String,
+    pub(super) remedy: String,
+    /// Whether clients are refused, or would be if one more member stopped.
+    pub(super) is_critical: bool,
+}
+
+impl Finding {
+    fn critical(self) -> Self {
+        Self {
+            is_critical: true,
+            ..self
+        }
+    }
+}
+
+fn finding(problem: impl Into<String>, remedy: impl Into<String>) -> Finding {
+    Finding {
+        problem: problem.into(),
+        remedy: remedy.into(),
+        is_critical: false,
+    }
+}
+
+/// Why a member does not answer, as far as its address tells.
+pub(super) fn diagnose_unreachable(error: &str, id: u64) -> Finding {
+    let remedy = if error.to_lowercase().contains("certificate") {
+        "check the issuer, host names and expiry date of the client and server certificates \
+         (`openssl x509 -noout -text -in FILE`)"
+            .to_owned()
+    } else {
+        format!(
+            "check the member's log and start it if it is down; if it is permanently lost, run \
+             `quoratectl member remove {id:x}`, then `quoratectl member add`"
+        )
+    };
+    finding(format!("unreachable: {error}"), remedy).critical()
+}
+
+/// All that is wrong with a member, the worst first. `committed` is how far the cluster is, `now` in seconds since 1970.
+pub(super) fn diagnose_member(state: &MemberState, committed: u64, now: i64) -> Vec<Finding> {
+    let MemberState { status, metrics } = state;
+    let mut findings = Vec::new();
+    if status.leader == 0 {
+        let no_leader = finding(
+            "no leader: this member cannot serve writes or linearizable reads",
+            "restart members or repair the network until a majority of the voters can reach each \
+             other; if the quorum is permanently lost, run `quorateutl recover`",
+        );
+        findings.push(no_leader.critical());
+    }
+    for error in &status.errors {
+        if error.contains("CORRUPT") {
+            let corrupt = finding(
+                format!("data corruption (alarm CORRUPT): {}", error.trim()),
+                "run `quoratectl endpoint hashkv --cluster` to find the member whose hash \
+                 differs; replace it (`member remove`, then `member add` with an empty data \
+                 directory), then run `quoratectl alarm disarm`",
+            );
+            findings.push(corrupt.critical());
+        }
+    }
+    findings.extend(check_quota(status));
+    let page = Metrics(metrics.as_deref().unwrap_or_default());
+    findings.extend(check_disk(&page));
+    findings.extend(check_cpu(&page));
+    findings.extend(check_noisy_client(&page));
+    findings.extend(check_certificates(&page, now));
+    let lag = committed.saturating_sub(status.raft_applied_index);
+    if lag > LAG_MAX {
+        findings.push(finding(
+            format!("replication lag: {lag} committed entries are not yet applied on this member"),
+            "wait for the member to catch up; if the lag grows, check its disk, CPU and network",
+        ));
+    }
+    findings.extend(check_open_files(&page));
+    findings.extend(check_backup(&page));
+    findings
+}
+
+fn check_quota(status: &pb::StatusResponse) -> Option<Finding> {
+    let remedy = "delete unneeded keys and run `quoratectl compaction REVISION` and \
+                  `quoratectl defrag`, or raise --quota-backend-bytes; then clear any alarm with \
+                  `quoratectl alarm disarm`";
+    let is_full = status.errors.iter().any(|error| error.contains("NOSPACE"));
+    if is_full {
+        let problem = "storage quota exceeded (alarm NOSPACE): writes are rejected";
+        return Some(finding(problem, remedy).critical());
+    }
+    let share = status.db_size as f64 / status.db_size_quota as f64;
+    (status.db_size_quota > 0 && share >= NEARLY_FULL_RATIO).then(|| {
+        let percent = (share * 100.0) as u64;
+        finding(
+            format!("storage quota almost full: {percent}% used; writes are rejected at 100%"),
+            remedy,
+        )
+    })
+}
+
+fn check_disk(page: &Metrics<'_>) -> Option<Finding> {
+    let remedy = "check for competing I/O (`iostat -x 1`) and disk errors (`dmesg`); move the \
+                  data to a disk with fsync latency below 10 ms, or transfer leadership with \
+                  `quoratectl move-leader`";
+    let in_flight = page.value("quorate_wal_sync_in_flight_seconds", "");
+    let longest = page.value("quorate_wal_sync_longest_seconds", "");
+    if in_flight.is_some_and(|seconds| seconds >= 1.0) {
+        let seconds = in_flight.unwrap_or_default() as u64;
+        let problem = format!(
+            "slow disk: a WAL fsync has been running for {seconds} s and is blocking this \
+                 member from writing"
+        );
+        return Some(finding(problem, remedy));
+    }
+    if let Some(longest) = longest {
+        let problem = || {
+            let milliseconds = (longest * 1e3) as u64;
+            format!("slow disk: the slowest WAL fsync in the last minute took {milliseconds} ms")
+        };
+        return (longest >= SYNC_SECONDS_MAX).then(|| finding(problem(), remedy));
+    }
+    let count = page.value("etcd_disk_wal_fsync_duration_seconds_count", "")?;
+    let mean = page.value("etcd_disk_wal_fsync_duration_seconds_sum", "")? / count;
+    (count >= SYNCS_MIN && mean >= MEAN_SYNC_SECONDS_MAX).then(|| {
+        let milliseconds = (mean * 1e3) as u64;
+        finding(
+            format!("slow disk: WAL fsync takes {milliseconds} ms on average"),
+            remedy,
+        )
+    })
+}
+
+fn check_cpu(page: &Metrics<'_>) -> Option<Finding> {
+    let waiting = |thread| page.value("quorate_processor_waiting_ratio", thread);
+    let shares = [r#"thread="consensus""#, r#"thread="log""#].map(waiting);
+    let worst = shares.into_iter().flatten().fold(0.0, f64::max);
+    (worst >= CPU_WAIT_RATIO_MAX).then(|| {
+        let percent = (worst * 100.0) as u64;
+        finding(
+            format!(
+                "CPU starvation: the Raft or WAL thread spent {percent}% of its runnable time \
+                 waiting for a CPU in the last minute"
+            ),
+            "raise the container's CPU limit, add CPUs, or move competing processes to another \
+             machine",
+        )
+    })
+}
+
+/// A client that takes what others need; one that is alone takes nothing from anybody.
+fn check_noisy_client(page: &Metrics<'_>) -> Option<Finding> {
+    let clients = clients::by_cpu_usage(page);
+    let (first, others) = clients.split_first()?;
+    let share = first.processor / clients.iter().map(|client| client.processor).sum::<f64>();
+    let is_noisy = first.processor >= CLIENT_CPU_MAX && share >= CLIENT_SHARE_MAX;
+    (is_noisy && !others.is_empty()).then(|| {
+        finding(
+            format!(
+                "noisy client: {}% of the CPU time spent on clients goes to {}, at {} requests/s",
+                (share * 100.0) as u64,
+                first.name(),
+                first.requests as u64
+            ),
+            "reduce the rate or size of that client's requests; `quoratectl top` compares it with \
+             the other clients",
+        )
+    })
+}
+
+fn check_certificates(page: &Metrics<'_>, now: i64) -> Vec<Finding> {
+    let sides = [("client", r#"side="client""#), ("peer", r#"side="peer""#)];
+    let due = sides.into_iter().filter_map(|(side, label)| {
+        let validity = Validity {
+            begins: page.value("quorate_certificate_begin_timestamp_seconds", label)? as i64,
+            ends: page.value("quorate_certificate_end_timestamp_seconds", label)? as i64,
+        };
+        validity.is_renewal_due(now).then(|| {
+            let problem = match validity.ends - now {
+                left if left < 0 => {
+                    format!("the TLS certificate for {side} connections has expired")
+                }
+                left if left < 2 * 24 * 3600 => {
+                    format!(
+                        "the TLS certificate for {side} connections expires in {} hours",
+                        left / 3600
+                    )
+                }
+                left => format!(
+                    "the TLS certificate for {side} connections expires in {} days",
+                    left / (24 * 3600)
+                ),
+            };
+            finding(
+                problem,
+                "replace the certificate and key files; the member reloads them without a restart",
+            )
+        })
+    });
+    due.collect()
+}
+
+fn check_open_files(page: &Metrics<'_>) -> Option<Finding> {
+    let (open, limit) = (
+        page.value("process_open_fds", "")?,
+        page.value("process_max_fds", "")?,
+    );
+    (open >= limit * NEARLY_FULL_RATIO).then(|| {
+        finding(
+            format!(
+                "file descriptors almost exhausted: {open} of {limit} in use; at the limit the \
+                 member cannot accept clients"
+            ),
+            "raise the limit (`ulimit -n`, or LimitNOFILE= in systemd), or find the client that \
+             opens too many connections",
+        )
+    })
+}
+
+fn check_backup(page: &Metrics<'_>) -> Option<Finding> {
+    let lag = page.value("quorate_backup_behind_seconds", "")?;
+    (lag >= BACKUP_SECONDS_MAX).then(|| {
+        finding(
+            format!(
+                "backup lag: the last {} s of writes are not backed up",
+                lag as u64
+            ),
+            "search the member's log for \"cannot write to the backup target\"; the --backup-dir \
+             target may be full, slow or unreachable",
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DAY: i64 = 24 * 3600;
+
+    fn member_state(metrics: &str) -> MemberState {
+        MemberState {
+            status: pb::StatusResponse {
+                leader: 1,
+                db_size: 10,
+                db_size_quota: 100,
+                raft_applied_index: 100,
+                ..pb::StatusResponse::default()
+            },
+            metrics: Some(metrics.to_owned()),
+        }
+    }
+
+    fn problems(state: &MemberState) -> String {
+        let findings = diagnose_member(state, 100, 360 * DAY);
+        assert!(findings.iter().all(|finding| !finding.remedy.is_empty()));
+        let problem: Vec<_> = findings
+            .into_iter()
+            .map(|finding| finding.problem)
+            .collect();
+        problem.join("; ")
+    }
+
+    #[test]
+    fn healthy_member_has_no_findings() {
+        let page = "quorate_wal_sync_in_flight_seconds 0.001\nquorate_wal_sync_longest_seconds 0.02\n\
+                    quorate_processor_waiting_ratio{thread=\"log\"} 0.2\nprocess_open_fds 20\nprocess_max_fds 1024\n";
+        assert_eq!(problems(&member_state(page)), "");
+        assert_eq!(problems(&member_state("")), "", "without metrics");
+    }
+
+    #[test]
+    fn slow_disk_and_cpu_starvation_are_distinguished() {
+        for (page, expected) in [
+            (
+                "quorate_wal_sync_in_flight_seconds 7.5\nquorate_wal_sync_longest_seconds 7.5",
+                "slow disk: a WAL fsync has been running for 7 s and is blocking this member from \
+                 writing",
+            ),
+            (
+                "quorate_wal_sync_in_flight_seconds 0\nquorate_wal_sync_longest_seconds 0.9",
+                "slow disk: the slowest WAL fsync in the last minute took 900 ms",
+            ),
+            (
+                "etcd_disk_wal_fsync_duration_seconds_sum 20\netcd_disk_wal_fsync_duration_seconds_count 200",
+                "slow disk: WAL fsync takes 100 ms on average",
+            ),
+            (
+                "quorate_processor_waiting_ratio{thread=\"consensus\"} 0.1\n\
+                 quorate_processor_waiting_ratio{thread=\"log\"} 0.93",
+                "CPU starvation: the Raft or WAL thread spent 93% of its runnable time waiting \
+                 for a CPU in the last minute",
+            ),
+        ] {
+            assert_eq!(problems(&member_state(page)), expected);
+        }
+    }
+
+    #[test]
+    fn noisy_client_is_reported() {
+        let page = |cpu: f64, other: f64| {
+            let noisy = r#"{address="10.0.0.7",agent="a/1",user=""}"#;
+            format!(
+                "quorate_client_processor_ratio{noisy} {cpu}\n\
+                 quorate_client_processor_ratio{{address=\"\",agent=\"\",user=\"root\"}} {other}\n\
+                 quorate_client_requests_per_second{noisy} 41000.5\n"
+            )
+        };
+        assert_eq!(
+            problems(&member_state(&page(0.9, 0.1))),
+            "noisy client: 90% of the CPU time spent on clients goes to 10.0.0.7 (a/1), at 41000 \
+             requests/s"
+        );
+        assert_eq!(
+            problems(&member_state(&page(0.9, 0.5))),
+            "",
+            "others get theirs"
+        );
+        assert_eq!(
+            problems(&member_state(&page(0.2, 0.01))),
+            "",
+            "there is enough for all"
+        );
+        let alone = page(0.9, 0.1).replace("\"root\"} 0.1", "\"root\"} x");
+        assert_eq!(problems(&member_state(&alone)), "", "there is nobody else");
+    }
+
+    #[test]
+    fn backup_lag_is_reported() {
+        let lag = |seconds| {
+            problems(&member_state(&format!(
+                "quorate_backup_behind_seconds {seconds}"
+            )))
+        };
+        assert_eq!(lag(3.2), "");
+        assert_eq!(
+            lag(90.5),
+            "backup lag: the last 90 s of writes are not backed up"
+        );
+    }
+
+    #[test]
+    fn expiring_client_and_peer_certificates_are_reported() {
+        let page = |side: &str, end: i64| {
+            format!(
+                "quorate_certificate_begin_timestamp_seconds{{side=\"{side}\"}} 0\n\
+                 quorate_certificate_end_timestamp_seconds{{side=\"{side}\"}} {}\n",
+                end * DAY
+            )
+        };
+        let soon = page("client", 365) + &page("peer", 359);
+        assert_eq!(
+            problems(&member_state(&soon)),
+            "the TLS certificate for client connections expires in 5 days; \
+             the TLS certificate for peer connections has expired"
+        );
+        assert_eq!(problems(&member_state(&page("client", 720))), "");
+    }
+
+    #[test]
+    fn status_findings_are_ordered_by_severity() {
+        let mut state = member_state("");
+        state.status.leader = 0;
+        state.status.db_size = 85;
+        state.status.errors = vec!["memberID:7 alarm:CORRUPT ".to_owned()];
+        assert_eq!(
+            problems(&state),
+            "no leader: this member cannot serve writes or linearizable reads; \
+             data corruption (alarm CORRUPT): memberID:7 alarm:CORRUPT; \
+             storage quota almost full: 85% used; writes are rejected at 100%"
+        );
+        state.status.errors = vec!["memberID:7 alarm:NOSPACE ".to_owned()];
+        assert!(problems(&state).contains("alarm NOSPACE"));
+    }
+}

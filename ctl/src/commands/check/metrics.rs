@@ -1,0 +1,73 @@
+//! A page of metrics, read as Prometheus reads it, as far as the checks ask it.
+
+/// Its text.
+pub(in crate::commands) struct Metrics<'a>(pub(in crate::commands) &'a str);
+
+/// Labels with their values.
+pub(in crate::commands) type Labels = Vec<(String, String)>;
+
+impl Metrics<'_> {
+    /// The first number of this name whose labels hold `label`.
+    pub(super) fn value(&self, name: &str, label: &str) -> Option<f64> {
+        let found = self
+            .lines(name)
+            .find(|(labels, _)| labels.contains(label))?;
+        found.1.parse().ok()
+    }
+
+    /// All numbers of this name.
+    pub(super) fn series(&self, name: &str) -> impl Iterator<Item = (Labels, f64)> {
+        self.lines(name)
+            .filter_map(|(text, value)| Some((parse_labels(text)?, value.parse().ok()?)))
+    }
+
+    /// Labels with their braces, and the value.
+    fn lines(&self, name: &str) -> impl Iterator<Item = (&str, &str)> {
+        self.0.lines().filter_map(move |line| {
+            let rest = line.strip_prefix(name)?;
+            let (labels, value) = rest.rsplit_once(' ')?;
+            let is_exact_name = labels.is_empty() || labels.starts_with('{');
+            is_exact_name.then_some((labels, value))
+        })
+    }
+}
+
+/// What `{a="1",b="\"2\""}` says; nothing if it is something else.
+fn parse_labels(text: &str) -> Option<Labels> {
+    let mut labels = Labels::new();
+    let mut rest = text.strip_prefix('{').unwrap_or("}");
+    while rest != "}" {
+        let (name, value) = rest.trim_start_matches(',').split_once("=\"")?;
+        let mut unescaped = String::new();
+        let mut characters = value.char_indices();
+        let end = loop {
+            match characters.next()? {
+                (end, '"') => break end,
+                (_, '\\') => unescaped.push(match characters.next()?.1 {
+                    'n' => '\n',
+                    other => other,
+                }),
+                (_, other) => unescaped.push(other),
+            }
+        };
+        labels.push((name.to_owned(), unescaped));
+        rest = &value[end + 1..];
+    }
+    Some(labels)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn label_values_may_contain_special_characters() {
+        let page =
+            Metrics("a_b{x=\"9\"} 1\na{b=\"1\",c=\"} \\\"\\\\n\\n,\"} 2.5\na 3\na{b=\"cut 4\n");
+        let expected = [("b", "1"), ("c", "} \"\\n\n,")]
+            .map(|(name, value)| (name.to_owned(), value.to_owned()));
+        let series: Vec<_> = page.series("a").collect();
+        assert_eq!(series, [(expected.to_vec(), 2.5), (Labels::new(), 3.0)]);
+        assert_eq!(page.value("a", "b=\"1\""), Some(2.5));
+    }
+}

@@ -1,0 +1,133 @@
+//! Credentials for S3: static keys, or temporary ones that STS issues for a web identity token.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use http::{Method, header};
+use jiff::{SignedDuration, Timestamp};
+use rusty_s3::Credentials;
+use tokio::sync::Mutex;
+use tokio::time::timeout;
+use url::{Url, form_urlencoded};
+
+use crate::storage::http::{Failure, HttpClient, Request, xml_text};
+
+/// Credentials are refreshed this long before they expire, or at half of a shorter lifetime.
+const REFRESH_MARGIN: SignedDuration = SignedDuration::from_mins(5);
+
+/// How long a refresh may delay a request that the current credentials could sign.
+const EARLY_REFRESH_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The pause after such a refresh has failed.
+const EARLY_REFRESH_PAUSE: SignedDuration = SignedDuration::from_secs(30);
+
+#[derive(Debug)]
+pub(super) enum Provider {
+    Static(Credentials),
+    WebIdentity(Box<WebIdentity>),
+}
+
+/// A client of STS's AssumeRoleWithWebIdentity that caches the result.
+#[derive(Debug)]
+pub(super) struct WebIdentity {
+    pub(super) http: HttpClient,
+    pub(super) endpoint: Url,
+    pub(super) token_file: PathBuf,
+    pub(super) role_arn: String,
+    pub(super) session_name: String,
+    /// Locked during a refresh, so that concurrent requests share one.
+    pub(super) session: Mutex<Option<Session>>,
+}
+
+#[derive(Debug)]
+pub(super) struct Session {
+    credentials: Credentials,
+    refresh_at: Timestamp,
+    expires_at: Timestamp,
+}
+
+impl Provider {
+    /// The credentials to sign a request with at `now`.
+    pub(super) async fn get(&self, now: Timestamp) -> Result<Credentials, Failure> {
+        match self {
+            Self::Static(credentials) => Ok(credentials.clone()),
+            Self::WebIdentity(identity) => identity.get(now).await,
+        }
+    }
+
+    /// Discards credentials that S3 has rejected as expired, and makes that failure transient if
+    /// new ones can be obtained.
+    pub(super) async fn on_failure(&self, failure: &mut Failure) {
+        if let Self::WebIdentity(identity) = self
+            && matches!(&*failure.code, "ExpiredToken" | "TokenRefreshRequired")
+        {
+            *identity.session.lock().await = None;
+            failure.is_transient = true;
+        }
+    }
+}
+
+impl WebIdentity {
+    async fn get(&self, now: Timestamp) -> Result<Credentials, Failure> {
+        let mut cached = self.session.lock().await;
+        let Some(session) = cached.as_mut().filter(|session| now < session.expires_at) else {
+            let session = self.assume_role(now).await.map_err(|failure| {
+                failure.context(format!("cannot assume role {}", self.role_arn))
+            })?;
+            return Ok(cached.insert(session).credentials.clone());
+        };
+        if now >= session.refresh_at {
+            // An STS outage must not stop backups while the current credentials are valid.
+            match timeout(EARLY_REFRESH_TIMEOUT, self.assume_role(now)).await {
+                Ok(Ok(fresh)) => *session = fresh,
+                _ => session.refresh_at = now + EARLY_REFRESH_PAUSE,
+            }
+        }
+        Ok(session.credentials.clone())
+    }
+
+    async fn assume_role(&self, now: Timestamp) -> Result<Session, Failure> {
+        // Read for every call, because the kubelet rotates the token.
+        let file = format!("AWS_WEB_IDENTITY_TOKEN_FILE {}", self.token_file.display());
+        let token = std::fs::read_to_string(&self.token_file);
+        let token = token.map_err(|error| Failure::permanent(error).context(&file))?;
+        if token.trim().is_empty() {
+            // It may be in the middle of being rewritten.
+            return Err(Failure::transient(format!("{file} is empty")));
+        }
+        let form = form_urlencoded::Serializer::new(String::new())
+            .append_pair("Action", "AssumeRoleWithWebIdentity")
+            .append_pair("Version", "2011-06-15")
+            .append_pair("RoleArn", &self.role_arn)
+            .append_pair("RoleSessionName", &self.session_name)
+            .append_pair("WebIdentityToken", token.trim())
+            .finish();
+        let content_type = "application/x-www-form-urlencoded".to_owned();
+        let request = Request {
+            method: Method::POST,
+            url: self.endpoint.clone(),
+            headers: vec![(header::CONTENT_TYPE, content_type)],
+            body: form.into(),
+        };
+        let (_, response) = self.http.call(request).await?;
+        Session::parse(&response, now)
+            .ok_or_else(|| Failure::from_invalid_document(&response, "STS returned no credentials"))
+    }
+}
+
+impl Session {
+    fn parse(response: &str, now: Timestamp) -> Option<Self> {
+        let field = |name| xml_text(response, name).filter(|text| !text.is_empty());
+        let expires_at: Timestamp = field("Expiration")?.parse().ok()?;
+        let margin = REFRESH_MARGIN.min(expires_at.duration_since(now) / 2);
+        Some(Self {
+            credentials: Credentials::new_with_token(
+                field("AccessKeyId")?,
+                field("SecretAccessKey")?,
+                field("SessionToken")?,
+            ),
+            refresh_at: expires_at - margin,
+            expires_at,
+        })
+    }
+}

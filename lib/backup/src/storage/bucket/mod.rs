@@ -1,0 +1,257 @@
+//! Backups in an S3 bucket, on AWS or a compatible server.
+//!
+//! All configuration comes from environment variables. The client never contacts an instance
+//! metadata service and never searches for credential files.
+//!
+//! Every operation retries transient failures. Dropping its future cancels it, also during backoff.
+
+mod credentials;
+mod download;
+mod retry;
+mod settings;
+#[cfg(test)]
+mod tests;
+mod upload;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{HeaderMap, Method};
+use jiff::Timestamp;
+use rusty_s3::actions::{ListObjectsV2, ListObjectsV2Response};
+use rusty_s3::{Bucket as Address, Credentials, S3Action};
+use tokio::time::Instant;
+
+use self::credentials::Provider;
+use self::download::Download;
+use self::retry::RetryPolicy;
+use self::settings::Environment;
+pub(super) use self::upload::BucketUpload;
+use super::BackupTargetError;
+use super::http::{Failure, HttpClient, Request};
+
+/// How long a signature is valid. The server may receive a request late, or its clock may differ.
+const SIGNATURE_TTL: Duration = Duration::from_secs(300);
+
+#[derive(Clone, Debug)]
+pub(super) struct Bucket(Arc<Inner>);
+
+#[derive(Debug)]
+struct Inner {
+    address: Address,
+    credentials: Provider,
+    /// Before each object's path; empty, or with a slash at its end.
+    prefix: String,
+    http: HttpClient,
+    retry: RetryPolicy,
+}
+
+/// Executes the retry policy for one operation.
+struct Retries<'a> {
+    client: &'a Inner,
+    failures: u32,
+    started: Instant,
+}
+
+impl Bucket {
+    /// Reads `BUCKET/PREFIX`, and the environment through `variable`.
+    pub(super) fn new(
+        address: &str,
+        variable: impl Fn(&str) -> Option<String>,
+    ) -> Result<Self, String> {
+        let inner = Inner::new(address, &Environment(&variable));
+        let inner = inner.map_err(|error| format!("s3://{address}: {error}"))?;
+        Ok(Self(Arc::new(inner)))
+    }
+
+    /// All objects below `prefix`, by their paths from the place on.
+    pub(super) async fn list(&self, prefix: &str) -> Result<Vec<(String, u64)>, BackupTargetError> {
+        let key_prefix = self.key(prefix);
+        let mut objects = Vec::new();
+        let mut token = None;
+        loop {
+            let page = self
+                .retry(|| self.list_page(&key_prefix, token.as_deref()))
+                .await;
+            let page = page.map_err(|failure| self.error("list", &key_prefix, failure))?;
+            objects.extend(page.contents.into_iter().filter_map(|object| {
+                let path = object.key.strip_prefix(&self.0.prefix)?.to_owned();
+                Some((path, object.size?))
+            }));
+            token = page.next_continuation_token;
+            if token.is_none() {
+                return Ok(objects);
+            }
+        }
+    }
+
+    pub(super) fn start_upload(&self, path: &str, bytes: u64) -> BucketUpload {
+        BucketUpload::new(self.clone(), self.key(path), bytes)
+    }
+
+    pub(super) async fn read(&self, path: &str) -> Result<Bytes, BackupTargetError> {
+        let mut content = Vec::new();
+        let append = |chunk: &[u8]| {
+            content.extend_from_slice(chunk);
+            Ok::<_, BackupTargetError>(())
+        };
+        self.fetch(path, append).await?;
+        Ok(content.into())
+    }
+
+    pub(super) async fn fetch<E: From<BackupTargetError>>(
+        &self,
+        path: &str,
+        mut on_chunk: impl FnMut(&[u8]) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let key = self.key(path);
+        let mut download = Download::new(self, &key);
+        let error = |failure| self.error("read", &key, failure);
+        while let Some(chunk) = download.next().await.map_err(error)? {
+            on_chunk(&chunk)?;
+        }
+        Ok(())
+    }
+
+    /// Uses DeleteObject, which needs no checksum, unlike the bulk DeleteObjects.
+    pub(super) async fn remove(&self, path: &str) -> Result<(), BackupTargetError> {
+        let key = self.key(path);
+        let delete = || self.call(|s3, keys| signed(&s3.delete_object(Some(keys), &key)));
+        match self.retry(delete).await {
+            // Some servers report a missing object, for example to the retry of a successful delete.
+            Err(failure) if failure.code != "NoSuchKey" => Err(self.error("remove", &key, failure)),
+            _ => Ok(()),
+        }
+    }
+
+    async fn list_page(
+        &self,
+        prefix: &str,
+        token: Option<&str>,
+    ) -> Result<ListObjectsV2Response, Failure> {
+        let response = self.call(|s3, keys| {
+            let mut action = s3.list_objects_v2(Some(keys));
+            action.with_prefix(prefix);
+            if let Some(token) = token {
+                action.with_continuation_token(token);
+            }
+            signed(&action)
+        });
+        let (_, page) = response.await?;
+        // The parser accepts a document without its closing tag, and would return fewer objects.
+        if !page.contains("ListBucketResult>") {
+            return Err(Failure::from_invalid_document(
+                &page,
+                "the listing is incomplete",
+            ));
+        }
+        ListObjectsV2::parse_response(&page)
+            .map_err(|error| Failure::from_invalid_document(&page, error))
+    }
+
+    /// Repeats `attempt` until it succeeds or the retry policy gives up.
+    async fn retry<T, F>(&self, attempt: impl Fn() -> F) -> Result<T, Failure>
+    where
+        F: Future<Output = Result<T, Failure>>,
+    {
+        let mut retries = Retries::new(self);
+        loop {
+            let failure = match attempt().await {
+                Ok(value) => return Ok(value),
+                Err(failure) => failure,
+            };
+            retries.back_off(failure).await?;
+        }
+    }
+
+    /// Makes one attempt. Each is signed again, because signatures and credentials expire.
+    async fn call(
+        &self,
+        sign: impl FnOnce(&Address, &Credentials) -> Request,
+    ) -> Result<(HeaderMap, String), Failure> {
+        let credentials = self.credentials().await?;
+        self.0.http.call(sign(&self.0.address, &credentials)).await
+    }
+
+    async fn credentials(&self) -> Result<Credentials, Failure> {
+        self.0.credentials.get(Timestamp::now()).await
+    }
+
+    fn key(&self, path: &str) -> String {
+        format!("{}{path}", self.0.prefix)
+    }
+
+    fn error(&self, operation: &'static str, key: &str, failure: Failure) -> BackupTargetError {
+        BackupTargetError {
+            operation,
+            path: format!("s3://{}/{key}", self.0.address.name()),
+            problem: failure.message,
+        }
+    }
+}
+
+impl Inner {
+    fn new(address: &str, environment: &Environment<'_>) -> Result<Self, String> {
+        let (name, prefix) = address.split_once('/').unwrap_or((address, ""));
+        if name.is_empty() {
+            return Err("the bucket name is missing; use s3://BUCKET/PREFIX".to_owned());
+        }
+        let prefix = prefix.trim_matches('/');
+        if prefix.split('/').any(|part| part == "." || part == "..") {
+            return Err("the prefix must not contain . or .. as a path component".to_owned());
+        }
+        let address = environment.address(name)?;
+        Ok(Self {
+            credentials: environment.credentials()?,
+            prefix: match prefix {
+                "" => String::new(),
+                prefix => format!("{prefix}/"),
+            },
+            http: environment.http(address.base_url())?,
+            retry: environment.retry_policy()?,
+            address,
+        })
+    }
+}
+
+impl<'a> Retries<'a> {
+    fn new(bucket: &'a Bucket) -> Self {
+        Self {
+            client: &bucket.0,
+            failures: 0,
+            started: Instant::now(),
+        }
+    }
+
+    /// Sleeps until the next attempt is due, or returns the failure if there will be none.
+    async fn back_off(&mut self, mut failure: Failure) -> Result<(), Failure> {
+        self.client.credentials.on_failure(&mut failure).await;
+        if !failure.is_transient {
+            return Err(failure);
+        }
+        self.failures += 1;
+        let (policy, elapsed) = (&self.client.retry, self.started.elapsed());
+        let Some(delay) = policy.backoff(self.failures, elapsed, rand::random()) else {
+            failure.message += &format!(" (gave up after attempt {})", self.failures);
+            return Err(failure);
+        };
+        tokio::time::sleep(delay).await;
+        Ok(())
+    }
+}
+
+/// The presigned request for an action, without a body.
+fn signed<'a, A: S3Action<'a>>(action: &A) -> Request {
+    Request {
+        method: match A::METHOD {
+            rusty_s3::Method::Put => Method::PUT,
+            rusty_s3::Method::Post => Method::POST,
+            rusty_s3::Method::Delete => Method::DELETE,
+            _ => Method::GET,
+        },
+        url: action.sign(SIGNATURE_TTL),
+        headers: Vec::new(),
+        body: Bytes::new(),
+    }
+}

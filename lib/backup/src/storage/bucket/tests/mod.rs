@@ -1,0 +1,69 @@
+//! Tests of the S3 client. They connect only to [`Mock`], on the loopback interface.
+
+#[path = "../../../../../../server/tests/members/authority.rs"]
+#[expect(dead_code, reason = "the server's tests use more of it")]
+mod authority;
+mod endpoints;
+mod faults;
+mod mock;
+mod web_identity;
+
+use self::mock::Mock;
+use super::*;
+
+const KEYS: [(&str, &str); 2] = [("AWS_ACCESS_KEY_ID", "a"), ("AWS_SECRET_ACCESS_KEY", "b")];
+
+const CONTENT: &[u8] = b"0123456789abcdefghijklmnopqrstuvwxyz";
+
+/// Opens a bucket that retries without delay.
+fn open(address: &str, variables: &[(&str, &str)]) -> Result<Bucket, String> {
+    let value = |name: &str| {
+        let found = variables.iter().find(|(known, _)| *known == name);
+        found.map(|(_, value)| (*value).to_owned())
+    };
+    let mut bucket = Bucket::new(address, value)?;
+    retry_policy(&mut bucket).backoff_first = Duration::ZERO;
+    Ok(bucket)
+}
+
+fn retry_policy(bucket: &mut Bucket) -> &mut RetryPolicy {
+    &mut Arc::get_mut(&mut bucket.0).expect("it is not shared").retry
+}
+
+/// Opens `bucket` with static keys.
+fn open_with_keys(variables: &[(&str, &str)]) -> Bucket {
+    open("bucket", &[variables, &KEYS].concat()).expect("the settings are valid")
+}
+
+async fn start() -> (Mock, Bucket) {
+    let mock = Mock::start().await;
+    let bucket = open_with_keys(&[("AWS_ENDPOINT_URL", &mock.url)]);
+    (mock, bucket)
+}
+
+fn start_upload(bucket: &Bucket, path: &str, part_bytes: usize) -> BucketUpload {
+    let mut upload = bucket.start_upload(path, CONTENT.len() as u64);
+    upload.part_bytes = part_bytes;
+    upload
+}
+
+async fn upload(bucket: &Bucket, path: &str, part_bytes: usize) -> Result<(), BackupTargetError> {
+    let mut upload = start_upload(bucket, path, part_bytes);
+    upload.write(CONTENT.into()).await?;
+    upload.finish().await
+}
+
+/// Runs every operation and checks its result.
+async fn run_all_operations(bucket: &Bucket) -> Result<(), BackupTargetError> {
+    upload(bucket, "multipart", 10).await?;
+    upload(bucket, "single", 100).await?;
+    let size = CONTENT.len() as u64;
+    let both = [("multipart".to_owned(), size), ("single".to_owned(), size)];
+    assert_eq!(bucket.list("").await?, both);
+    for (path, _) in both {
+        assert_eq!(bucket.read(&path).await?, CONTENT);
+        bucket.remove(&path).await?;
+    }
+    assert_eq!(bucket.list("").await?, []);
+    Ok(())
+}

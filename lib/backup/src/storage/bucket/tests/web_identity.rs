@@ -1,0 +1,169 @@
+//! Temporary credentials from STS.
+
+use jiff::SignedDuration;
+use tempfile::NamedTempFile;
+
+use super::mock::Fault::{Body, Error};
+use super::mock::Operation::{AssumeRole, Get, List};
+use super::*;
+
+const ROLE: &str = "arn:aws:iam::123456789012:role/backup";
+
+struct Setup {
+    s3: Mock,
+    sts: Mock,
+    token: NamedTempFile,
+}
+
+impl Setup {
+    async fn new() -> Self {
+        let token = NamedTempFile::new().expect("a temporary file");
+        std::fs::write(&token, "first+token\n").expect("it is writable");
+        let (s3, sts) = (Mock::start().await, Mock::start().await);
+        Self { s3, sts, token }
+    }
+
+    fn open(&self, overrides: &[(&str, &str)]) -> Result<Bucket, String> {
+        let token_file = self.token.path().to_str().expect("UTF-8");
+        let variables = [
+            ("AWS_ENDPOINT_URL", self.s3.url.as_str()),
+            ("AWS_ENDPOINT_URL_STS", &self.sts.url),
+            ("AWS_WEB_IDENTITY_TOKEN_FILE", token_file),
+            ("AWS_ROLE_ARN", ROLE),
+        ];
+        open("bucket", &[overrides, &variables].concat())
+    }
+}
+
+/// The access key that the bucket would sign with after this many minutes.
+async fn key_after(bucket: &Bucket, minutes: i64) -> Result<String, String> {
+    let now = Timestamp::now() + SignedDuration::from_mins(minutes);
+    match bucket.0.credentials.get(now).await {
+        Ok(credentials) => Ok(credentials.key().to_owned()),
+        Err(failure) => Err(failure.message),
+    }
+}
+
+#[tokio::test]
+async fn concurrent_requests_share_one_session() {
+    let setup = Setup::new().await;
+    let bucket = setup.open(&[("AWS_ROLE_SESSION_NAME", "member-1")]);
+    let bucket = bucket.expect("valid settings");
+    let (first, second) = tokio::join!(run_all_operations(&bucket), bucket.list("other"));
+    assert_eq!((first, second), (Ok(()), Ok(Vec::new())));
+    let [call] = &setup.sts.requests(AssumeRole)[..] else {
+        panic!("STS was not called exactly once");
+    };
+    assert_eq!(call.parameters["Action"], "AssumeRoleWithWebIdentity");
+    assert_eq!(call.parameters["RoleArn"], ROLE);
+    assert_eq!(call.parameters["RoleSessionName"], "member-1");
+    assert_eq!(call.parameters["WebIdentityToken"], "first+token");
+    for request in &setup.s3.state().requests {
+        assert!(request.parameters["X-Amz-Credential"].starts_with("key1/"));
+        assert_eq!(request.parameters["X-Amz-Security-Token"], "session+/=1");
+    }
+    assert!(!format!("{bucket:?}").contains("session+"));
+}
+
+#[tokio::test]
+async fn credentials_are_refreshed_before_expiry_with_the_current_token() {
+    let setup = Setup::new().await;
+    let bucket = setup.open(&[]).expect("valid settings");
+    assert_eq!(key_after(&bucket, 0).await.as_deref(), Ok("key1"));
+    std::fs::write(&setup.token, "rotated").expect("it is writable");
+    assert_eq!(key_after(&bucket, 50).await.as_deref(), Ok("key1"));
+    assert_eq!(key_after(&bucket, 56).await.as_deref(), Ok("key2"));
+    let refresh = &setup.sts.requests(AssumeRole)[1];
+    assert_eq!(refresh.parameters["WebIdentityToken"], "rotated");
+}
+
+#[tokio::test]
+async fn valid_credentials_are_used_during_an_sts_outage_and_expired_ones_are_not() {
+    let setup = Setup::new().await;
+    let bucket = setup.open(&[]).expect("valid settings");
+    assert_eq!(key_after(&bucket, 0).await.as_deref(), Ok("key1"));
+    setup.sts.inject(AssumeRole, Error(503, "Unavailable"), 2);
+    assert_eq!(key_after(&bucket, 56).await.as_deref(), Ok("key1"));
+    let error = key_after(&bucket, 61).await.expect_err("it has expired");
+    assert!(error.contains(ROLE) && error.contains("503"), "{error}");
+    assert_eq!(key_after(&bucket, 61).await.as_deref(), Ok("key2"));
+}
+
+#[tokio::test]
+async fn transient_sts_failures_and_expired_sessions_are_retried() {
+    let setup = Setup::new().await;
+    let bucket = setup.open(&[]).expect("valid settings");
+    for fault in [
+        Error(400, "IDPCommunicationError"),
+        Error(400, "Throttling"),
+        Body("<Assume"),
+    ] {
+        setup.sts.inject(AssumeRole, fault, 1);
+    }
+    setup.s3.inject(Get, Error(400, "ExpiredToken"), 1);
+    assert_eq!(run_all_operations(&bucket).await, Ok(()));
+    let retry = &setup.s3.requests(Get)[1];
+    assert!(retry.parameters["X-Amz-Credential"].starts_with("key2/"));
+}
+
+#[tokio::test]
+async fn errors_name_the_role_or_the_token_file() {
+    let setup = Setup::new().await;
+    let bucket = setup.open(&[]).expect("valid settings");
+    setup.sts.inject(AssumeRole, Error(403, "AccessDenied"), 1);
+    let error = bucket.list("").await.expect_err("it is denied").problem;
+    assert!(error.contains(ROLE) && error.contains("AccessDenied"));
+
+    std::fs::remove_file(&setup.token).expect("it exists");
+    let error = bucket.list("").await.expect_err("no token").problem;
+    assert!(error.contains("AWS_WEB_IDENTITY_TOKEN_FILE /"), "{error}");
+    assert!(setup.s3.requests(List).is_empty());
+
+    let error = setup.open(&[("AWS_ROLE_ARN", "")]).expect_err("no role");
+    assert!(error.contains("AWS_ROLE_ARN"), "{error}");
+}
+
+#[tokio::test]
+async fn static_keys_take_precedence() {
+    let setup = Setup::new().await;
+    let bucket = setup.open(&KEYS).expect("valid settings");
+    assert_eq!(key_after(&bucket, 0).await.as_deref(), Ok("a"));
+}
+
+#[tokio::test]
+async fn sts_has_its_own_proxy_decision() {
+    let setup = Setup::new().await;
+    let bucket = setup.open(&[
+        ("AWS_ENDPOINT_URL_STS", "http://localhost:1"),
+        ("HTTP_PROXY", &setup.sts.url),
+        ("NO_PROXY", "127.0.0.1"),
+    ]);
+    assert_eq!(
+        run_all_operations(&bucket.expect("valid settings")).await,
+        Ok(())
+    );
+    let requests = &setup.sts.state().requests;
+    let targets: Vec<_> = requests.iter().map(|request| &request.target).collect();
+    assert_eq!(targets, ["http://localhost:1/"]);
+}
+
+/// Sends nothing.
+#[tokio::test]
+async fn the_sts_endpoint_defaults_to_the_shared_override_and_then_the_region() {
+    let setup = Setup::new().await;
+    for (shared, expected) in [
+        ("http://localhost:1", "http://localhost:1/"),
+        ("", "https://sts.eu-west-1.amazonaws.com/"),
+    ] {
+        let bucket = setup.open(&[
+            ("AWS_ENDPOINT_URL_STS", ""),
+            ("AWS_ENDPOINT_URL", shared),
+            ("AWS_REGION", "eu-west-1"),
+        ]);
+        let bucket = bucket.expect("valid settings");
+        let Provider::WebIdentity(identity) = &bucket.0.credentials else {
+            panic!("it uses static keys");
+        };
+        assert_eq!(identity.endpoint.as_str(), expected);
+    }
+}

@@ -1,0 +1,226 @@
+//! Uploads to S3: one PUT for an object that fits in a part, otherwise a multipart upload.
+//!
+//! Every body carries `Content-MD5`. Object Lock requires a checksum, and this is the one that all
+//! S3-compatible servers verify. Every step can be repeated without changing the result.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use http::{HeaderName, header};
+use md5::{Digest as _, Md5};
+use rusty_s3::S3Action;
+use rusty_s3::actions::{
+    CompleteMultipartUpload, CompleteMultipartUploadResponse, CreateMultipartUpload,
+};
+
+use super::{Bucket, signed};
+use crate::storage::BackupTargetError;
+use crate::storage::http::{Failure, Request};
+
+/// The smallest part, and so the memory that an upload needs. S3's minimum is 5 MiB.
+const PART_BYTES_MIN: usize = 16 << 20;
+
+/// S3's limit is 10,000.
+const PARTS_MAX: u64 = 9_000;
+
+/// An upload in progress.
+#[derive(Debug)]
+pub(in crate::storage) struct BucketUpload {
+    bucket: Bucket,
+    key: String,
+    part: Vec<u8>,
+    pub(super) part_bytes: usize,
+    /// `None` while the object may still fit in one part.
+    multipart: Option<Multipart>,
+    /// Set once a part is lost, so that the object cannot be completed without it.
+    error: Option<BackupTargetError>,
+}
+
+#[derive(Debug)]
+struct Multipart {
+    id: String,
+    etags: Vec<String>,
+    bytes: u64,
+}
+
+/// A request body and its checksum.
+struct Payload {
+    content: Bytes,
+    md5: String,
+}
+
+impl BucketUpload {
+    pub(super) fn new(bucket: Bucket, key: String, bytes: u64) -> Self {
+        let part_bytes = usize::try_from(bytes / PARTS_MAX).unwrap_or(usize::MAX);
+        Self {
+            bucket,
+            key,
+            part: Vec::new(),
+            part_bytes: part_bytes.max(PART_BYTES_MIN),
+            multipart: None,
+            error: None,
+        }
+    }
+
+    pub(in crate::storage) async fn write(
+        &mut self,
+        mut content: Bytes,
+    ) -> Result<(), BackupTargetError> {
+        self.error.clone().map_or(Ok(()), Err)?;
+        while !content.is_empty() {
+            if self.part.len() == self.part_bytes
+                && let Err(failure) = self.send_part().await
+            {
+                return Err(self.fail(failure).await);
+            }
+            let free = self.part_bytes - self.part.len();
+            let fits = content.split_to(free.min(content.len()));
+            self.part.extend_from_slice(&fits);
+        }
+        Ok(())
+    }
+
+    pub(in crate::storage) async fn finish(mut self) -> Result<(), BackupTargetError> {
+        self.error.clone().map_or(Ok(()), Err)?;
+        let result = match self.multipart {
+            None => self.put().await,
+            Some(_) => self.complete().await,
+        };
+        match result {
+            Ok(()) => Ok(()),
+            Err(failure) => Err(self.fail(failure).await),
+        }
+    }
+
+    async fn put(&mut self) -> Result<(), Failure> {
+        let payload = Payload::new(std::mem::take(&mut self.part));
+        let (bucket, key) = (&self.bucket, &self.key);
+        let put = || bucket.call(|s3, keys| payload.signed(s3.put_object(Some(keys), key)));
+        bucket.retry(put).await.map(drop)
+    }
+
+    /// Uploads what was written since the last part.
+    async fn send_part(&mut self) -> Result<(), Failure> {
+        let (bucket, key) = (&self.bucket, &self.key);
+        let multipart = match &mut self.multipart {
+            Some(multipart) => multipart,
+            none => none.insert(bucket.retry(|| Multipart::create(bucket, key)).await?),
+        };
+        let number = u16::try_from(multipart.etags.len() + 1).expect("parts grow with the object");
+        let payload = Payload::new(std::mem::take(&mut self.part));
+        let id = &multipart.id;
+        let put =
+            || bucket.call(|s3, keys| payload.signed(s3.upload_part(Some(keys), key, number, id)));
+        let (headers, _) = bucket.retry(put).await?;
+        let etag = headers.get(header::ETAG).and_then(|tag| tag.to_str().ok());
+        let etag = etag.ok_or_else(|| Failure::permanent("the server sent no ETag for a part"))?;
+        multipart.etags.push(etag.to_owned());
+        multipart.bytes += payload.content.len() as u64;
+        Ok(())
+    }
+
+    async fn complete(&mut self) -> Result<(), Failure> {
+        self.send_part().await?;
+        let (bucket, key) = (&self.bucket, &self.key);
+        let multipart = self.multipart.as_ref().expect("a part was sent");
+        bucket.retry(|| multipart.complete(bucket, key)).await?;
+        self.multipart = None;
+        Ok(())
+    }
+
+    /// Tries once to abort before returning the error, because the process may exit right after.
+    async fn fail(&mut self, failure: Failure) -> BackupTargetError {
+        if let Some(multipart) = &self.multipart
+            && multipart.abort(&self.bucket, &self.key).await.is_ok()
+        {
+            self.multipart = None;
+        }
+        let error = self.bucket.error("write", &self.key, failure);
+        self.error.insert(error).clone()
+    }
+}
+
+impl Drop for BucketUpload {
+    /// Aborts in the background: the parts of an incomplete upload are billed. A lifecycle rule of
+    /// the bucket has to remove those that a killed process leaves.
+    fn drop(&mut self) {
+        let runtime = tokio::runtime::Handle::try_current();
+        let (Some(multipart), Ok(runtime)) = (self.multipart.take(), runtime) else {
+            return;
+        };
+        let (bucket, key) = (self.bucket.clone(), std::mem::take(&mut self.key));
+        runtime.spawn(async move {
+            let _ = bucket.retry(|| multipart.abort(&bucket, &key)).await;
+        });
+    }
+}
+
+/// Each method makes one attempt.
+impl Multipart {
+    async fn create(bucket: &Bucket, key: &str) -> Result<Self, Failure> {
+        let create = bucket.call(|s3, keys| signed(&s3.create_multipart_upload(Some(keys), key)));
+        let (_, response) = create.await?;
+        let created = CreateMultipartUpload::parse_response(&response)
+            .map_err(|error| Failure::from_invalid_document(&response, error))?;
+        Ok(Self {
+            id: created.upload_id().to_owned(),
+            etags: Vec::new(),
+            bytes: 0,
+        })
+    }
+
+    async fn complete(&self, bucket: &Bucket, key: &str) -> Result<(), Failure> {
+        let response = bucket.call(|s3, keys| {
+            let etags = self.etags.iter().map(String::as_str);
+            let action = CompleteMultipartUpload::new(s3, Some(keys), key, &self.id, etags);
+            let request = signed(&action);
+            let body = action.body().into();
+            Request { body, ..request }
+        });
+        let result = response.await.and_then(|(_, response)| {
+            CompleteMultipartUploadResponse::parse(&response)
+                .map_err(|error| Failure::from_invalid_document(&response, error))
+        });
+        let Err(failure) = result else {
+            return Ok(());
+        };
+        // If only a response was lost, the upload is gone and the object exists. A key is never
+        // reused for other content, so an object of the right size is this one.
+        if failure.is_transient || failure.code == "NoSuchUpload" {
+            let page = bucket.list_page(key, None).await?;
+            let mut objects = page.contents.iter();
+            if objects.any(|object| object.key == key && object.size == Some(self.bytes)) {
+                return Ok(());
+            }
+        }
+        Err(failure)
+    }
+
+    async fn abort(&self, bucket: &Bucket, key: &str) -> Result<(), Failure> {
+        let abort =
+            bucket.call(|s3, keys| signed(&s3.abort_multipart_upload(Some(keys), key, &self.id)));
+        match abort.await {
+            Err(failure) if failure.code != "NoSuchUpload" => Err(failure),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl Payload {
+    fn new(content: Vec<u8>) -> Self {
+        Self {
+            md5: STANDARD.encode(Md5::digest(&content)),
+            content: content.into(),
+        }
+    }
+
+    fn signed<'a>(&self, mut action: impl S3Action<'a>) -> Request {
+        const NAME: &str = "content-md5";
+        action.headers_mut().insert(NAME, self.md5.clone());
+        Request {
+            headers: vec![(HeaderName::from_static(NAME), self.md5.clone())],
+            body: self.content.clone(),
+            ..signed(&action)
+        }
+    }
+}

@@ -1,0 +1,109 @@
+//! Failed requests, classified as transient (worth a retry) or permanent.
+
+use std::fmt::Display;
+
+use http::StatusCode;
+
+/// Error codes of S3 and STS that are transient although they come with a 4xx status.
+const TRANSIENT_CODES: [&str; 11] = [
+    "BadDigest",
+    "ConditionalRequestConflict",
+    "IDPCommunicationError",
+    "IncompleteBody",
+    "OperationAborted",
+    "PriorRequestNotComplete",
+    "RequestLimitExceeded",
+    "RequestTimeout",
+    "SlowDown",
+    "Throttling",
+    "ThrottlingException",
+];
+
+/// Error codes that are permanent although they come in the body of a 200 response.
+const PERMANENT_CODES: [&str; 6] = [
+    "AccessDenied",
+    "EntityTooSmall",
+    "InvalidPart",
+    "InvalidPartOrder",
+    "NoSuchBucket",
+    "NoSuchUpload",
+];
+
+/// Why one attempt failed.
+#[derive(Clone, Debug)]
+pub(in crate::storage) struct Failure {
+    pub(in crate::storage) is_transient: bool,
+    /// The server's error code, such as `NoSuchKey`; empty if it sent none.
+    pub(in crate::storage) code: String,
+    pub(in crate::storage) message: String,
+}
+
+impl Failure {
+    pub(in crate::storage) fn transient(message: impl Display) -> Self {
+        Self {
+            is_transient: true,
+            ..Self::permanent(message)
+        }
+    }
+
+    pub(in crate::storage) fn permanent(message: impl Display) -> Self {
+        Self {
+            is_transient: false,
+            code: String::new(),
+            message: message.to_string(),
+        }
+    }
+
+    /// An error response. CompleteMultipartUpload sends its status before it knows the outcome, so
+    /// that status can be 200.
+    pub(in crate::storage) fn from_response(status: StatusCode, body: &str) -> Self {
+        let code = xml_text(body, "Code").unwrap_or_default();
+        let is_transient = match status.as_u16() {
+            200..300 => !PERMANENT_CODES.contains(&code.as_str()),
+            501 | 505 => false,
+            408 | 429 | 500.. => true,
+            _ => TRANSIENT_CODES.contains(&code.as_str()),
+        };
+        let message = match xml_text(body, "Message") {
+            Some(message) if !code.is_empty() => format!("{status}: {code}: {message}"),
+            _ => format!("{status}: {}", body.chars().take(200).collect::<String>()),
+        };
+        Self {
+            is_transient,
+            code,
+            message,
+        }
+    }
+
+    /// A successful response whose body is not the expected XML document.
+    pub(in crate::storage) fn from_invalid_document(body: &str, problem: impl Display) -> Self {
+        if body.contains("<Error") {
+            Self::from_response(StatusCode::OK, body)
+        } else if body.to_ascii_lowercase().contains("<html") {
+            Self::permanent("the server sent a web page: check the endpoint URL and its port")
+        } else {
+            Self::transient(format!("truncated or malformed response: {problem}"))
+        }
+    }
+
+    /// Prefixes the message with what was being done.
+    pub(in crate::storage) fn context(mut self, context: impl Display) -> Self {
+        self.message = format!("{context}: {}", self.message);
+        self
+    }
+}
+
+/// The text of the first element called `name`.
+pub(in crate::storage) fn xml_text(document: &str, name: &str) -> Option<String> {
+    let (_, rest) = document.split_once(&format!("<{name}>"))?;
+    let (text, _) = rest.split_once(&format!("</{name}>"))?;
+    let entities = [
+        ("&lt;", "<"),
+        ("&gt;", ">"),
+        ("&quot;", "\""),
+        ("&apos;", "'"),
+        ("&amp;", "&"),
+    ];
+    let unescape = |text: String, (entity, character)| text.replace(entity, character);
+    Some(entities.into_iter().fold(text.trim().to_owned(), unescape))
+}

@@ -1,0 +1,212 @@
+//! A minimal HTTP/1.1 client for S3 and STS. It makes one attempt; callers retry.
+//!
+//! Each request has its own connection, because requests are either seconds apart or large.
+
+mod failure;
+mod proxy;
+
+use std::io;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{HeaderMap, HeaderName, Method, Response, header};
+use http_body_util::{BodyExt as _, Full, Limited};
+use hyper::body::Incoming;
+use hyper::client::conn::http1;
+use hyper_util::rt::TokioIo;
+use quorate_net::tls::ClientTls;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use url::{Position, Url};
+
+pub(super) use self::failure::{Failure, xml_text};
+pub(super) use self::proxy::Proxy;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Covers the handshakes, sending the request (up to one part of a snapshot) and the response head.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The longest wait for the next bytes of a response body.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Error documents are a few hundred bytes; a proxy's error page may be larger.
+const ERROR_BYTES_MAX: usize = 1 << 20;
+
+/// The client for one endpoint.
+#[derive(Debug)]
+pub(super) struct HttpClient {
+    tls: ClientTls,
+    proxy: Option<Proxy>,
+}
+
+pub(super) struct Request {
+    pub(super) method: Method,
+    pub(super) url: Url,
+    pub(super) headers: Vec<(HeaderName, String)>,
+    pub(super) body: Bytes,
+}
+
+/// TCP, TLS, or either of them through a proxy's tunnel.
+trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
+
+impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
+
+impl HttpClient {
+    pub(super) fn new(tls: ClientTls, proxy: Option<Proxy>) -> Self {
+        let tls = tls.with_alpn_protocols(&["http/1.1"]);
+        Self { tls, proxy }
+    }
+
+    /// Returns the headers and the text of a successful response.
+    pub(super) async fn call(&self, request: Request) -> Result<(HeaderMap, String), Failure> {
+        let (head, mut body) = self.send(request).await?.into_parts();
+        let mut whole = Vec::new();
+        while let Some(chunk) = next_chunk(&mut body).await? {
+            whole.extend_from_slice(&chunk);
+        }
+        Ok((head.headers, String::from_utf8_lossy(&whole).into_owned()))
+    }
+
+    /// Returns a successful response, whose body is read with [`next_chunk`].
+    pub(super) async fn send(&self, request: Request) -> Result<Response<Incoming>, Failure> {
+        let server = host_and_port(&request.url);
+        let response = timeout(RESPONSE_TIMEOUT, self.exchange(request)).await;
+        let response = response
+            .map_err(|_| Failure::transient(format!("{server}: timed out waiting for a response")));
+        check_status(response??).await
+    }
+
+    async fn exchange(&self, request: Request) -> Result<Response<Incoming>, Failure> {
+        let url = &request.url;
+        let mut head = http::Request::builder()
+            .method(request.method)
+            .uri(&url[Position::BeforePath..Position::AfterQuery])
+            .header(
+                header::HOST,
+                &url[Position::BeforeHost..Position::AfterPort],
+            )
+            .header(header::CONTENT_LENGTH, request.body.len());
+        for (name, value) in request.headers {
+            head = head.header(name, value);
+        }
+        let stream = match &self.proxy {
+            None => self.connect(url).await?,
+            Some(proxy) => {
+                let name = format!("proxy {}", host_and_port(&proxy.url));
+                let stream = self.connect(&proxy.url).await;
+                let stream = stream.map_err(|failure| failure.context("proxy"))?;
+                if url.scheme() == "https" {
+                    let tunnel = open_tunnel(stream, proxy, url).await;
+                    let tunnel = tunnel.map_err(|failure| failure.context(name))?;
+                    self.start_tls(url, tunnel).await?
+                } else {
+                    head = authorize(head, proxy).uri(url.as_str());
+                    stream
+                }
+            }
+        };
+        round_trip(stream, head, request.body).await
+    }
+
+    async fn connect(&self, url: &Url) -> Result<Box<dyn Stream>, Failure> {
+        let server = host_and_port(url);
+        let connecting = async {
+            let stream = TcpStream::connect(&server).await?;
+            // Requests are written whole.
+            stream.set_nodelay(true)?;
+            Ok(stream)
+        };
+        let stream = timeout(CONNECT_TIMEOUT, connecting).await;
+        let stream = stream.unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut)));
+        let stream = stream.map_err(|error| Failure::transient(error).context(&server))?;
+        match url.scheme() {
+            "https" => self.start_tls(url, Box::new(stream)).await,
+            _ => Ok(Box::new(stream)),
+        }
+    }
+
+    async fn start_tls(
+        &self,
+        url: &Url,
+        stream: Box<dyn Stream>,
+    ) -> Result<Box<dyn Stream>, Failure> {
+        let host = url.host_str().unwrap_or_default();
+        let stream = self.tls.connect(host, stream).await.map_err(|error| {
+            // These kinds mean a rejected certificate or a server that does not speak TLS.
+            let failure = match error.kind() {
+                io::ErrorKind::InvalidData | io::ErrorKind::InvalidInput => {
+                    Failure::permanent(error)
+                }
+                _ => Failure::transient(error),
+            };
+            failure.context(format!("TLS handshake with {}", host_and_port(url)))
+        })?;
+        Ok(Box::new(stream))
+    }
+}
+
+/// The next bytes of a response body, or `None` at its end.
+pub(super) async fn next_chunk(body: &mut Incoming) -> Result<Option<Bytes>, Failure> {
+    loop {
+        let frame = timeout(IDLE_TIMEOUT, body.frame()).await;
+        let frame = frame.map_err(|_| Failure::transient("timed out reading the response"))?;
+        let Some(frame) = frame else {
+            return Ok(None);
+        };
+        if let Ok(chunk) = frame.map_err(Failure::transient)?.into_data() {
+            return Ok(Some(chunk));
+        }
+    }
+}
+
+async fn open_tunnel(
+    stream: Box<dyn Stream>,
+    proxy: &Proxy,
+    url: &Url,
+) -> Result<Box<dyn Stream>, Failure> {
+    let server = host_and_port(url);
+    let head = http::Request::connect(&server).header(header::HOST, &server);
+    let response = round_trip(stream, authorize(head, proxy), Bytes::new()).await?;
+    let tunnel = hyper::upgrade::on(check_status(response).await?).await;
+    Ok(Box::new(TokioIo::new(tunnel.map_err(Failure::transient)?)))
+}
+
+fn authorize(head: http::request::Builder, proxy: &Proxy) -> http::request::Builder {
+    match &proxy.authorization {
+        Some(credentials) => head.header(header::PROXY_AUTHORIZATION, credentials),
+        None => head,
+    }
+}
+
+async fn round_trip(
+    stream: Box<dyn Stream>,
+    head: http::request::Builder,
+    body: Bytes,
+) -> Result<Response<Incoming>, Failure> {
+    let request = head.body(Full::new(body)).map_err(Failure::permanent)?;
+    let handshake = http1::handshake(TokioIo::new(stream)).await;
+    let (mut sender, connection) = handshake.map_err(Failure::transient)?;
+    tokio::spawn(connection.with_upgrades());
+    let response = sender.send_request(request).await;
+    response.map_err(Failure::transient)
+}
+
+async fn check_status(response: Response<Incoming>) -> Result<Response<Incoming>, Failure> {
+    let status = response.status();
+    if status.is_success() {
+        return Ok(response);
+    }
+    let body = Limited::new(response.into_body(), ERROR_BYTES_MAX);
+    let body = timeout(IDLE_TIMEOUT, body.collect()).await;
+    let body = body.ok().and_then(Result::ok).map(|body| body.to_bytes());
+    let body = body.unwrap_or_default();
+    let body = String::from_utf8_lossy(&body);
+    Err(Failure::from_response(status, &body))
+}
+
+fn host_and_port(url: &Url) -> String {
+    let host = url.host_str().unwrap_or_default();
+    format!("{host}:{}", url.port_or_known_default().unwrap_or_default())
+}

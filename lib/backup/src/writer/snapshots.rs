@@ -1,0 +1,163 @@
+//! When a leader takes a full backup.
+
+use std::time::Duration;
+
+use super::{Action, Context, Notice, Outcome, RETRY_INTERVAL, unexpected};
+use crate::object::{Kind, Object, snapshot_path};
+
+/// A restore replays the log after an image. A new image is due when that log is this many times
+/// as large as the last one, and at least [`LOG_BYTES_MIN`].
+const LOG_TO_SNAPSHOT_RATIO: u64 = 4;
+const LOG_BYTES_MIN: u64 = 1 << 30;
+
+/// Taking an image is expensive, so retries back off up to this delay.
+const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(30);
+
+#[derive(Debug, Default)]
+pub(super) struct SnapshotScheduler {
+    step: Step,
+    /// The timeline's newest image. After a leader change it is unknown until the first audit.
+    newest: Option<Object>,
+    /// The size of the log after it.
+    log_bytes: u64,
+    /// The monotonic time since which the latest state has not been restorable.
+    needed_since: Option<Duration>,
+    retry_at: Duration,
+    retry_interval: Duration,
+}
+
+#[derive(Debug, Default)]
+enum Step {
+    #[default]
+    Idle,
+    Take,
+    /// The driver holds the image until its index has been announced.
+    Pinned(Object),
+    Upload(Object),
+    Discard,
+}
+
+impl SnapshotScheduler {
+    /// Requests an image because the latest state cannot be restored.
+    pub(super) fn request(&mut self, since: Duration) {
+        self.newest = None;
+        self.needed_since.get_or_insert(since);
+    }
+
+    /// Records that an audit found the latest state restorable from `image`.
+    pub(super) fn on_restorable(&mut self, snapshot: &Object, log_bytes: u64) {
+        self.newest = Some(snapshot.clone());
+        self.log_bytes = log_bytes;
+        self.needed_since = None;
+    }
+
+    pub(super) fn on_segment(&mut self, bytes: u64) {
+        self.log_bytes += bytes;
+    }
+
+    pub(super) fn newest(&self) -> Option<&Object> {
+        self.newest.as_ref()
+    }
+
+    pub(super) fn needed_since(&self) -> Option<Duration> {
+        self.needed_since
+    }
+
+    /// The index of the image that the driver holds.
+    pub(super) fn pinned_index(&self) -> Option<u64> {
+        match &self.step {
+            Step::Pinned(snapshot) => Some(snapshot.last()),
+            _ => None,
+        }
+    }
+
+    /// Whether a shutdown has nothing to wait for.
+    pub(super) fn is_settled(&self) -> bool {
+        let has_failed = !self.retry_interval.is_zero();
+        matches!(self.step, Step::Idle) && (self.needed_since.is_none() || has_failed)
+    }
+
+    pub(super) fn poll(
+        &mut self,
+        context: &Context,
+        timeline: &str,
+        upload_limit: u64,
+        is_failing: bool,
+    ) -> Option<Action> {
+        match &self.step {
+            Step::Idle if !is_failing && self.is_due(context) => {
+                self.step = Step::Take;
+                Some(Action::TakeImage)
+            }
+            Step::Pinned(snapshot) if snapshot.last() <= upload_limit => {
+                let path =
+                    snapshot_path(timeline, snapshot.last(), snapshot.revision, snapshot.time);
+                self.step = Step::Upload(Object {
+                    path: path.clone(),
+                    ..snapshot.clone()
+                });
+                Some(Action::UploadImage(path))
+            }
+            // A held image blocks compaction.
+            Step::Pinned(_) if is_failing => {
+                self.step = Step::Discard;
+                Some(Action::DiscardImage)
+            }
+            _ => None,
+        }
+    }
+
+    fn is_due(&self, context: &Context) -> bool {
+        let is_old = |snapshot: &Object| {
+            let now = context.now.wall;
+            // An image from the future is replaced too, or a clock step would suspend retention.
+            let age = now.since(snapshot.time).max(snapshot.time.since(now));
+            let log_bytes_max = snapshot
+                .bytes
+                .saturating_mul(LOG_TO_SNAPSHOT_RATIO)
+                .max(LOG_BYTES_MIN);
+            age >= context.settings.image_interval || self.log_bytes >= log_bytes_max
+        };
+        let is_old = context.stop_at.is_none() && self.newest.as_ref().is_some_and(is_old);
+        context.now.monotonic >= self.retry_at && (self.needed_since.is_some() || is_old)
+    }
+
+    pub(super) fn complete(&mut self, context: &mut Context, result: Result<Outcome, String>) {
+        match (std::mem::take(&mut self.step), result) {
+            (
+                Step::Take,
+                Ok(Outcome::Taken {
+                    index,
+                    revision,
+                    time,
+                }),
+            ) => {
+                self.step = Step::Pinned(Object {
+                    kind: Kind::Image { index },
+                    revision,
+                    time,
+                    bytes: 0,
+                    path: String::new(),
+                });
+            }
+            (Step::Upload(snapshot), Ok(Outcome::Uploaded(bytes))) => {
+                context
+                    .notices
+                    .push(Notice::ImageStored(snapshot.time, bytes));
+                self.retry_interval = Duration::ZERO;
+                self.on_restorable(&Object { bytes, ..snapshot }, 0);
+            }
+            (Step::Discard, _) => self.back_off(context),
+            (_, Err(error)) => {
+                context.notices.push(Notice::Failed(error));
+                self.back_off(context);
+            }
+            (_, Ok(outcome)) => unexpected(&outcome),
+        }
+    }
+
+    fn back_off(&mut self, context: &Context) {
+        self.retry_interval = (2 * self.retry_interval).clamp(RETRY_INTERVAL, RETRY_INTERVAL_MAX);
+        self.retry_at = context.now.monotonic + self.retry_interval;
+    }
+}

@@ -1,0 +1,171 @@
+//! What the proxy answers to plain HTTP: its health and numbers, and the metrics of a member behind it.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{Method, Request, Response, StatusCode, header};
+use http_body_util::Full;
+use quorate_daemon::http_endpoints::profiles;
+use quorate_net::http_get;
+use quorate_net::tls::ClientTls;
+use quorate_proto::etcdserverpb as pb;
+use tokio::net::TcpStream;
+use tokio::sync::Semaphore;
+use tonic::body::Body;
+use tonic::{Code, Status};
+
+use super::cache::Cache;
+use super::hub::{Hub, SubscribeError, Topic};
+use super::metrics::Metrics;
+use super::upstream::{Caller, Upstream};
+
+/// How long a read may take for the proxy to be healthy.
+const HEALTH_READ_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a watch may take to begin.
+const HEALTH_WATCH_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a member may take for its metrics.
+const METRICS_TIMEOUT: Duration = Duration::from_secs(5);
+/// Concurrent fetches of member metrics. Each takes a file descriptor from the reserve.
+pub(super) const FETCHES_MAX: usize = 8;
+/// What is read to see whether anything can be.
+const HEALTH_CHECK_KEY: &[u8] = b"a";
+
+/// All pages.
+#[derive(Debug)]
+pub(super) struct HttpEndpoints {
+    pub(super) upstream: Upstream,
+    pub(super) hub: Hub,
+    pub(super) cache: Arc<Cache>,
+    pub(super) metrics: Arc<Metrics>,
+    /// `--enable-pprof`: the command line, for `/debug/pprof/`.
+    pub(super) pprof_arguments: Option<Vec<String>>,
+    /// For members that are spoken to by TLS.
+    pub(super) tls: Option<ClientTls>,
+    /// Counts the members that were asked.
+    pub(super) next_member: AtomicUsize,
+    /// Permits for fetching from members; see [`FETCHES_MAX`].
+    pub(super) fetches: Semaphore,
+}
+
+impl HttpEndpoints {
+    pub(super) async fn handle<B>(&self, request: &Request<B>) -> Response<Body> {
+        match (request.method(), request.uri().path()) {
+            (&Method::GET, "/metrics") => self.member_metrics().await,
+            (&Method::GET, "/proxy/metrics") => {
+                text(StatusCode::OK, self.metrics.render(&self.cache))
+            }
+            (&Method::GET, "/health") => health(self.check_read().await),
+            (&Method::GET, "/proxy/health") => health(self.check_read_and_watch().await),
+            (_, "/metrics" | "/proxy/metrics" | "/health" | "/proxy/health") => {
+                let message = "Method Not Allowed\n".to_owned();
+                text(StatusCode::METHOD_NOT_ALLOWED, message)
+            }
+            _ => text(StatusCode::NOT_FOUND, "404 page not found\n".to_owned()),
+        }
+    }
+
+    /// What the proxy spends its time on, if that is shown.
+    pub(super) async fn profile<B>(&self, request: &Request<B>) -> Option<Response<Body>> {
+        let arguments = self.pprof_arguments.as_ref()?;
+        if !profiles::handles_path(request.uri().path()) {
+            return None;
+        }
+        let response = profiles::respond(request, arguments).await;
+        Some(response.map(Body::new))
+    }
+
+    /// Whether a member answers a linearizable read. A refusal for want of rights is an answer, too.
+    async fn check_read(&self) -> Result<(), String> {
+        let range = pb::RangeRequest {
+            key: HEALTH_CHECK_KEY.into(),
+            ..pb::RangeRequest::default()
+        };
+        let read = self.upstream.call(true, |channel| {
+            let (mut kv, range) = (self.upstream.kv(channel), range.clone());
+            async move { kv.range(range).await }
+        });
+        let read = tokio::time::timeout(HEALTH_READ_TIMEOUT, read).await;
+        match read.unwrap_or_else(|_| Err(Status::deadline_exceeded("context deadline exceeded"))) {
+            Ok(_) => Ok(()),
+            Err(status) if status.code() == Code::PermissionDenied => Ok(()),
+            Err(status) => Err(format!("GET ERROR:{}", status.message())),
+        }
+    }
+
+    async fn check_read_and_watch(&self) -> Result<(), String> {
+        self.check_read().await?;
+        let topic = Topic {
+            caller: Caller::default(),
+            key: HEALTH_CHECK_KEY.into(),
+            range_end: Bytes::new(),
+        };
+        let watched =
+            tokio::time::timeout(HEALTH_WATCH_TIMEOUT, self.hub.subscribe(&topic, 0)).await;
+        match watched {
+            // A refusal is an answer.
+            Ok(Ok(_) | Err(SubscribeError::Rejected(_))) => Ok(()),
+            Ok(Err(SubscribeError::Failed(_))) | Err(_) => Err("WATCH TIMEOUT".to_owned()),
+        }
+    }
+
+    /// One member after the other is asked for its metrics.
+    async fn member_metrics(&self) -> Response<Body> {
+        let endpoints = self.upstream.endpoints();
+        let index = self.next_member.fetch_add(1, Ordering::Relaxed) % endpoints.len();
+        let endpoint = endpoints[index].to_string();
+        let fetched = tokio::time::timeout(METRICS_TIMEOUT, self.fetch(&endpoint)).await;
+        let message = match fetched {
+            Ok(Ok(response)) => return response,
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => "timed out fetching metrics from the member".to_owned(),
+        };
+        text(StatusCode::INTERNAL_SERVER_ERROR, format!("{message}\n"))
+    }
+
+    async fn fetch(
+        &self,
+        endpoint: &str,
+    ) -> Result<Response<Body>, Box<dyn std::error::Error + Send + Sync>> {
+        let (scheme, rest) = endpoint.split_once("://").unwrap_or(("", endpoint));
+        let address = rest.trim_end_matches('/');
+        let _permit = self.fetches.acquire().await?;
+        let stream = TcpStream::connect(address).await?;
+        let upstream_response = match &self.tls {
+            Some(tls) if scheme != "http" => {
+                let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+                http_get::fetch(tls.connect(host, stream).await?, address, "/metrics").await?
+            }
+            _ => http_get::fetch(stream, address, "/metrics").await?,
+        };
+        let mut response = Response::new(());
+        *response.status_mut() = upstream_response.status();
+        if let Some(kind) = upstream_response.headers().get(header::CONTENT_TYPE) {
+            response
+                .headers_mut()
+                .insert(header::CONTENT_TYPE, kind.clone());
+        }
+        Ok(response.map(|()| Body::new(Full::from(upstream_response.into_body()))))
+    }
+}
+
+fn health(checked: Result<(), String>) -> Response<Body> {
+    let (code, health, reason) = match checked {
+        Ok(()) => (StatusCode::OK, "true", String::new()),
+        Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, "false", reason),
+    };
+    let reason = serde_json::Value::from(reason);
+    text(
+        code,
+        format!("{{\"health\":\"{health}\",\"reason\":{reason}}}"),
+    )
+}
+
+fn text(code: StatusCode, text: String) -> Response<Body> {
+    let mut response = Response::new(Body::new(Full::from(text)));
+    *response.status_mut() = code;
+    let kind = header::HeaderValue::from_static("text/plain; charset=utf-8");
+    response.headers_mut().insert(header::CONTENT_TYPE, kind);
+    response
+}

@@ -1,0 +1,228 @@
+//! Where clients come in: the listeners, TLS, and which call goes where.
+
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::{Request, Response};
+use hyper::body::Incoming;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::server::conn::auto;
+use quorate_net::grpc::compression;
+use quorate_net::grpc::deadline::{self, Deadline};
+use quorate_net::grpc::etcdserverpb::kv_server::KvServer;
+use quorate_net::grpc::etcdserverpb::lease_server::LeaseServer;
+use quorate_net::grpc::etcdserverpb::watch_server::WatchServer;
+use quorate_net::grpc::messages::FRAME_HEADER_BYTES;
+use quorate_net::half_close::HalfClose;
+use quorate_net::http2::{self, HeaderBudget};
+use quorate_net::rt::{ConnectionLimit, Listener, Stream};
+use quorate_net::tls::ServerTls;
+use quorate_proto::etcdserverpb as pb;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tonic::Status;
+use tonic::body::Body;
+use tower::Service as _;
+use tracing::debug;
+
+use super::cluster::ProxyRegistry;
+use super::http_endpoints::HttpEndpoints;
+use super::kv::KvProxy;
+use super::lease::LeaseProxy;
+use super::logging::MessageLogger;
+use super::monotonic_reads::MonotonicReads;
+use super::upstream::Upstream;
+use super::watch::WatchProxy;
+
+/// Everything that is served.
+#[derive(Debug)]
+pub(super) struct ProxyServices {
+    pub(super) kv: KvServer<KvProxy>,
+    pub(super) watch: WatchServer<WatchProxy>,
+    pub(super) lease: LeaseServer<LeaseProxy>,
+    pub(super) members: ProxyRegistry,
+    pub(super) upstream: Upstream,
+    pub(super) order: Option<Arc<MonotonicReads>>,
+    /// Only if messages are to be logged.
+    pub(super) logging: Option<MessageLogger>,
+    pub(super) http: HttpEndpoints,
+    pub(super) streams_max: u32,
+    pub(super) keepalive_interval: Option<Duration>,
+    pub(super) keepalive_timeout: Duration,
+}
+
+/// Serves all connections, for ever.
+pub(super) async fn serve(
+    services: Arc<ProxyServices>,
+    listener: Listener,
+    limit: ConnectionLimit,
+    tls: Option<ServerTls>,
+    with_grpc: bool,
+) {
+    loop {
+        let (stream, remote, permit) = limit.accept(&listener).await;
+        let remote = remote.address().expect("the proxy listens on TCP only");
+        let (services, tls) = (Arc::clone(&services), tls.clone());
+        tokio::spawn(async move {
+            handle_connection(services, stream, remote, tls, with_grpc).await;
+            drop(permit);
+        });
+    }
+}
+
+async fn handle_connection(
+    services: Arc<ProxyServices>,
+    stream: Stream,
+    remote: SocketAddr,
+    tls: Option<ServerTls>,
+    with_grpc: bool,
+) {
+    let _ = stream.set_nodelay(true);
+    let served = match tls {
+        None => serve_connection(services, stream, remote, with_grpc).await,
+        Some(tls) => match tls.accept(stream, Some(remote.ip())).await {
+            Ok(accepted) => serve_connection(services, accepted.stream, remote, with_grpc).await,
+            Err(error) => Err(error.into()),
+        },
+    };
+    if let Err(error) = served {
+        debug!(%remote, error, "client connection closed with an error");
+    }
+}
+
+async fn serve_connection<S>(
+    services: Arc<ProxyServices>,
+    stream: S,
+    remote: SocketAddr,
+    with_grpc: bool,
+) -> Result<(), Box<dyn std::error::Error + Send + Sync>>
+where
+    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+{
+    let mut builder = auto::Builder::new(TokioExecutor::new());
+    builder.http1().timer(TokioTimer::new());
+    builder
+        .http2()
+        .timer(TokioTimer::new())
+        .max_concurrent_streams(services.streams_max)
+        .max_pending_accept_reset_streams(http2::CANCELLED_CALLS_MAX)
+        .max_local_error_reset_streams(http2::STREAM_ERRORS_MAX)
+        .max_header_list_size(http2::HEADER_BYTES_MAX)
+        .initial_stream_window_size(http2::STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(http2::CONNECTION_WINDOW_BYTES)
+        .keep_alive_interval(services.keepalive_interval)
+        .keep_alive_timeout(services.keepalive_timeout);
+    let header_budget = HeaderBudget::default();
+    let half_close = HalfClose::default();
+    let stream = half_close.wrap(stream);
+    let service = service_fn(move |mut request| {
+        let guard = half_close.guard(&request);
+        let services = Arc::clone(&services);
+        let is_admitted = header_budget.admit(&mut request);
+        async move {
+            let _guard = guard;
+            if !is_admitted {
+                return Ok(http2::refuse_headers(is_grpc(&request)));
+            }
+            Ok::<_, Infallible>(services.handle(request, remote, with_grpc).await)
+        }
+    });
+    builder
+        .serve_connection(TokioIo::new(stream), service)
+        .await
+}
+
+impl ProxyServices {
+    async fn handle(
+        &self,
+        request: Request<Incoming>,
+        remote: SocketAddr,
+        with_grpc: bool,
+    ) -> Response<Body> {
+        if !is_grpc(&request) || !with_grpc {
+            if with_grpc && let Some(profile) = self.http.profile(&request).await {
+                return profile;
+            }
+            return self.http.handle(&request).await;
+        }
+        let deadline = match Deadline::of_call(request.headers()) {
+            Ok(deadline) => deadline,
+            Err(malformed) => return malformed.into_response(),
+        };
+        let call = |request| deadline.limit_call(|| self.route_grpc(request));
+        let mut request = request.map(Body::new);
+        // If it were forwarded, tonic's channel would enforce it too, and report another status.
+        request.headers_mut().remove(deadline::HEADER);
+        let logging = self.logging.as_ref();
+        match logging.and_then(|logging| logging.find_call(request.uri().path(), remote)) {
+            None => call(request).await,
+            Some(logged) => logged.response(call(logged.request(request)).await),
+        }
+    }
+
+    async fn route_grpc(&self, mut request: Request<Body>) -> Response<Body> {
+        if let Err(rejection) = compression::negotiate(request.headers_mut()) {
+            return rejection.into_http();
+        }
+        let path = request.uri().path();
+        let service = path.get(1..).and_then(|path| path.split_once('/'));
+        let result = match service {
+            Some(("etcdserverpb.KV", _)) => self.kv.clone().call(request).await,
+            Some(("etcdserverpb.Watch", _)) => self.watch.clone().call(request).await,
+            Some(("etcdserverpb.Lease", _)) => self.lease.clone().call(request).await,
+            Some(("etcdserverpb.Cluster", "MemberList")) => match self.members.list().await {
+                Some(Ok(list)) => return member_list_response(&list.into_inner()),
+                Some(Err(status)) => return status.into_http(),
+                None => return self.upstream.forward(request).await,
+            },
+            Some((
+                "etcdserverpb.Cluster"
+                | "etcdserverpb.Maintenance"
+                | "etcdserverpb.Auth"
+                | "v3lockpb.Lock"
+                | "v3electionpb.Election",
+                _,
+            )) => return self.upstream.forward(request).await,
+            unknown => {
+                let name = unknown.map_or("", |(service, _)| service);
+                return Status::unimplemented(format!("unknown service {name}")).into_http();
+            }
+        };
+        match result {
+            Ok(response) => response,
+            Err(never) => match never {},
+        }
+    }
+}
+
+fn is_grpc(request: &Request<Incoming>) -> bool {
+    let content = request.headers().get(http::header::CONTENT_TYPE);
+    content.is_some_and(|content| content.as_bytes().starts_with(b"application/grpc"))
+}
+
+/// An answer that did not come from a service.
+fn member_list_response(message: &pb::MemberListResponse) -> Response<Body> {
+    use bytes::{BufMut as _, BytesMut};
+    use http_body::Frame;
+    use prost::Message as _;
+    let length = message.encoded_len();
+    let mut frame = BytesMut::with_capacity(FRAME_HEADER_BYTES + length);
+    frame.put_u8(0);
+    frame.put_u32(u32::try_from(length).expect("a list of members is small"));
+    message.encode_raw(&mut frame);
+    let mut trailers = http::HeaderMap::new();
+    trailers.insert("grpc-status", http::HeaderValue::from_static("0"));
+    let frames = [
+        Ok::<_, Infallible>(Frame::data(frame.freeze())),
+        Ok(Frame::trailers(trailers)),
+    ];
+    let body = http_body_util::StreamBody::new(tokio_stream::iter(frames));
+    let mut response = Response::new(Body::new(body));
+    let kind = http::HeaderValue::from_static("application/grpc");
+    response
+        .headers_mut()
+        .insert(http::header::CONTENT_TYPE, kind);
+    response
+}

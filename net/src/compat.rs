@@ -1,0 +1,87 @@
+//! Aliases that keep the public names of earlier releases working.
+//!
+//! Each module here is glob-imported by the public module of the same name. Code in this workspace
+//! uses only the current names. `ci/semver.sh` checks that no released name is missing.
+
+#[rustfmt::skip]
+pub(crate) mod root {
+    #[cfg(not(madsim))] #[doc(hidden)] pub use crate::http_get as page;
+}
+
+#[rustfmt::skip]
+pub(crate) mod grpc_compression {
+    #[doc(hidden)] pub use crate::grpc::compression::ACCEPT_ENCODING as ACCEPTED;
+    #[doc(hidden)] pub use crate::grpc::compression::negotiate as settle;
+}
+
+#[rustfmt::skip]
+pub(crate) mod http2 {
+    #[doc(hidden)] pub use crate::http2::STREAM_ERRORS_MAX as WRONG_FRAMES_MAX;
+    #[doc(hidden)] pub use crate::http2::HeaderBudget as HeaderRoom;
+}
+
+#[cfg(not(madsim))]
+#[rustfmt::skip]
+pub(crate) mod http_get {
+    #[doc(hidden)] pub use crate::http_get::fetch as read;
+}
+
+#[rustfmt::skip]
+pub(crate) mod peer {
+    #[doc(hidden)] pub use crate::peer::SendQueueBody as LaneBody;
+    #[doc(hidden)] pub use crate::peer::TransportConfig as Wire;
+}
+
+#[rustfmt::skip]
+pub(crate) mod peer_limits {
+    #[doc(hidden)] pub use crate::peer::limits::SEND_QUEUE_MESSAGES_MAX as LANE_MESSAGES_MAX;
+    #[doc(hidden)] pub use crate::peer::limits::SEND_QUEUE_BYTES_MAX as LANE_BYTES_MAX;
+    #[doc(hidden)] pub use crate::peer::limits::SNAPSHOT_STALL_TIMEOUT as SNAPSHOT_PATIENCE;
+    #[doc(hidden)] pub use crate::peer::limits::RESPONSE_BYTES_MAX as ANSWER_BYTES_MAX;
+    #[doc(hidden)] pub use crate::peer::limits::LEASE_RESPONSE_BYTES_MAX as LEASE_ANSWER_BYTES_MAX;
+}
+
+#[rustfmt::skip]
+pub(crate) mod rt {
+    #[cfg(not(madsim))] #[doc(hidden)] pub use crate::rt::enable_tcp_keepalive as probe_silent;
+}
+
+#[cfg(not(madsim))]
+#[rustfmt::skip]
+pub(crate) mod srv {
+    #[doc(hidden)] pub use crate::srv::SrvResolver as Directory;
+    #[doc(hidden)] pub use crate::srv::SrvTarget as Place;
+}
+
+#[rustfmt::skip]
+pub(crate) mod text {
+    #[doc(hidden)] pub use crate::text::EncodingError as NotText;
+}
+
+#[rustfmt::skip]
+impl crate::client::Client {
+    #[doc(hidden)] pub async fn give_up(&self, index: usize) { self.discard_connection(index).await }
+    #[doc(hidden)] pub fn go_on(&self) { self.rotate_endpoint() }
+    #[cfg(not(madsim))] #[doc(hidden)] pub async fn page(&self, path: &str) -> Result<String, crate::client::ClientError> { self.http_get(path).await }
+}
+
+#[rustfmt::skip]
+impl<N: crate::peer::LocalNode> crate::peer::Service<N> {
+    #[doc(hidden)] pub async fn serve_securely(self: std::sync::Arc<Self>, listener: impl Into<crate::rt::Listener>, tls: crate::peer::PeerTls, stop: impl Future<Output = ()>) { self.serve_tls(listener, tls, stop).await }
+}
+
+#[rustfmt::skip]
+#[cfg(not(madsim))] impl crate::srv::SrvResolver {
+    #[doc(hidden)] pub async fn places(&self, service: &str, domain: &str) -> Result<Vec<crate::srv::SrvTarget>, crate::srv::LookupError> { self.lookup(service, domain).await }
+}
+
+#[rustfmt::skip]
+#[cfg(not(madsim))] impl crate::tls::ClientTls {
+    #[doc(hidden)] pub fn offering(self, protocols: &[&str]) -> Self { self.with_alpn_protocols(protocols) }
+}
+
+#[rustfmt::skip]
+#[cfg(not(madsim))] impl crate::tls::ServerTls {
+    #[doc(hidden)] pub fn comparing_addresses(self, info: &crate::tls::TlsInfo) -> Self { self.with_client_address_check(info) }
+    #[doc(hidden)] pub fn offering(self, protocols: &[&str]) -> Self { self.with_alpn_protocols(protocols) }
+}

@@ -1,0 +1,369 @@
+//! One lane to one peer: a bounded queue, and the response body through which the peer's stream drains it.
+//!
+//! ```text
+//! send() ──> Lane.queue ──poll_frame──> one buffer of many frames ──> hyper ──> one write
+//!                 │ full: refused, the caller reports the peer unreachable
+//!                 └ no stream attached: refused, the caller takes the next way
+//! ```
+//!
+//! A lane has at most one reader: the stream that attached last. An older one ends when it is polled next. What a
+//! stream leaves behind when it breaks is thrown away, since raft repeats what matters, and is reported once.
+
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, Waker};
+
+use bytes::{Bytes, BytesMut};
+use hyper::body::Frame;
+use prost::Message as _;
+use quorate_proto::raftpb::Message;
+use tokio::time::{Instant, Sleep, sleep_until};
+
+use super::codec::Stream;
+use super::limits::{
+    SEND_QUEUE_BYTES_MAX, SEND_QUEUE_MESSAGES_MAX, STREAM_HEARTBEAT, WRITE_BATCH_BYTES,
+};
+use super::status::Status;
+
+/// A bounded queue of messages that one attached stream drains.
+#[derive(Debug)]
+pub(crate) struct SendQueue {
+    stream: Stream,
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// Empty while no stream is attached.
+    queue: VecDeque<Queued>,
+    /// Encoded bytes of the queue.
+    bytes: usize,
+    /// The attachment that may drain the queue; 0 is none.
+    attached: u64,
+    /// The newest attachment there ever was.
+    last_attachment: u64,
+    /// Wakes the attached body.
+    waker: Option<Waker>,
+}
+
+#[derive(Debug)]
+struct Queued {
+    message: Message,
+    bytes: usize,
+}
+
+/// What became of a message that was offered to a lane.
+#[derive(Debug)]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "the message came by value and goes on by value"
+)]
+pub(crate) enum OfferResult {
+    Queued,
+    /// The lane is full; the message is gone.
+    Full,
+    /// No stream is attached; try the next way.
+    Detached(Message),
+}
+
+impl SendQueue {
+    pub(crate) fn new(stream: Stream) -> Self {
+        Self {
+            stream,
+            state: Mutex::default(),
+        }
+    }
+
+    /// Queues a message without waking a task: [`Self::wake`] follows once per batch.
+    pub(crate) fn offer(&self, message: Message) -> OfferResult {
+        let mut state = self.lock();
+        if state.attached == 0 {
+            return OfferResult::Detached(message);
+        }
+        let bytes = message.encoded_len();
+        // One message may exceed the bytes on its own, or it could never be sent.
+        let full = state.queue.len() >= SEND_QUEUE_MESSAGES_MAX
+            || state.bytes.saturating_add(bytes) > SEND_QUEUE_BYTES_MAX;
+        if full && !state.queue.is_empty() {
+            return OfferResult::Full;
+        }
+        state.bytes += bytes;
+        state.queue.push_back(Queued { message, bytes });
+        OfferResult::Queued
+    }
+
+    /// Wakes the attached stream.
+    pub(crate) fn wake(&self) {
+        let waker = self.lock().waker.take();
+        if let Some(waker) = waker {
+            waker.wake();
+        }
+    }
+
+    pub(crate) fn is_attached(&self) -> bool {
+        self.lock().attached != 0
+    }
+
+    /// Ends the attached stream and forgets what waits.
+    pub(crate) fn close(&self) {
+        {
+            let mut state = self.lock();
+            state.attached = 0;
+            state.clear();
+        }
+        self.wake();
+    }
+
+    /// Makes a body that drains this lane from now on; what the stream before it left is thrown away.
+    pub(crate) fn attach(self: &Arc<Self>, status: Arc<Status>, on_lost: OnLost) -> SendQueueBody {
+        let attachment = {
+            let mut state = self.lock();
+            state.last_attachment += 1;
+            state.attached = state.last_attachment;
+            state.clear();
+            state.last_attachment
+        };
+        self.wake();
+        SendQueueBody {
+            send_queue: Arc::clone(self),
+            attachment,
+            status,
+            on_lost,
+            pending: VecDeque::new(),
+            heartbeat: Box::pin(sleep_until(Instant::now() + STREAM_HEARTBEAT)),
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        // Nothing that runs under this lock leaves the state half done.
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl State {
+    fn clear(&mut self) {
+        self.queue.clear();
+        self.bytes = 0;
+    }
+}
+
+/// Called once when a stream breaks with messages on it.
+pub(crate) type OnLost = Box<dyn Fn() + Send + Sync>;
+
+/// The body of the answer to a stream request; lives as long as the stream.
+pub struct SendQueueBody {
+    send_queue: Arc<SendQueue>,
+    attachment: u64,
+    status: Arc<Status>,
+    on_lost: OnLost,
+    /// Taken from the queue and not yet encoded.
+    pending: VecDeque<Queued>,
+    heartbeat: Pin<Box<Sleep>>,
+}
+
+impl SendQueueBody {
+    /// Moves the queue here; false when another stream has taken the lane, or when the lane was closed.
+    fn refill(&mut self, cx: &Context<'_>) -> bool {
+        let mut state = self.send_queue.lock();
+        if state.attached != self.attachment {
+            return false;
+        }
+        if self.pending.is_empty() {
+            std::mem::swap(&mut self.pending, &mut state.queue);
+            state.bytes = 0;
+        }
+        state.waker = Some(cx.waker().clone());
+        true
+    }
+
+    /// Encodes what was taken, up to one batch.
+    fn encode(&mut self, out: &mut BytesMut) {
+        let batch = self.pending.iter().scan(0, |total, queued| {
+            let before = *total;
+            *total += queued.bytes;
+            (before < WRITE_BATCH_BYTES).then_some(queued.bytes)
+        });
+        let (count, bytes) = batch.fold((0, 0), |(count, total), bytes| (count + 1, total + bytes));
+        const FRAME_HEADER_BYTES: usize = 9;
+        out.reserve(bytes + count * FRAME_HEADER_BYTES);
+        for queued in self.pending.drain(..count) {
+            self.send_queue.stream.encode(&queued.message, out);
+        }
+    }
+}
+
+impl hyper::body::Body for SendQueueBody {
+    type Data = Bytes;
+    type Error = Infallible;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        if !self.refill(cx) {
+            return Poll::Ready(None);
+        }
+        let mut out = BytesMut::new();
+        self.encode(&mut out);
+        while self.heartbeat.as_mut().poll(cx).is_ready() {
+            self.send_queue.stream.encode_heartbeat(&mut out);
+            self.heartbeat
+                .as_mut()
+                .reset(Instant::now() + STREAM_HEARTBEAT);
+        }
+        if out.is_empty() {
+            return Poll::Pending;
+        }
+        self.status
+            .sent_bytes
+            .fetch_add(out.len() as u64, Ordering::Relaxed);
+        Poll::Ready(Some(Ok(Frame::data(out.freeze()))))
+    }
+}
+
+impl Drop for SendQueueBody {
+    fn drop(&mut self) {
+        let mut lost = !self.pending.is_empty();
+        {
+            let mut state = self.send_queue.lock();
+            if state.attached == self.attachment {
+                lost |= !state.queue.is_empty();
+                state.attached = 0;
+                state.clear();
+                self.status
+                    .deactivate(self.send_queue.stream.name(), "the peer closed the stream");
+            }
+        }
+        if lost {
+            self.status.sent_failures.fetch_add(1, Ordering::Relaxed);
+            (self.on_lost)();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::AtomicUsize;
+
+    use futures_util::FutureExt;
+    use http_body_util::BodyExt;
+    use quorate_core::MemberId;
+    use quorate_proto::raftpb::MessageType;
+
+    use super::super::codec::Decoder;
+    use super::*;
+
+    fn attach(send_queue: &Arc<SendQueue>) -> (SendQueueBody, Arc<AtomicUsize>) {
+        let lost = Arc::new(AtomicUsize::new(0));
+        let count = Arc::clone(&lost);
+        let on_lost = Box::new(move || {
+            count.fetch_add(1, Ordering::Relaxed);
+        });
+        (
+            send_queue.attach(Arc::new(Status::new(MemberId(2))), on_lost),
+            lost,
+        )
+    }
+
+    fn message(index: u64) -> Message {
+        Message {
+            r#type: MessageType::MsgApp.into(),
+            from: 1,
+            to: 2,
+            index,
+            ..Message::default()
+        }
+    }
+
+    /// The indexes in the next frame of the body; `None` when there is none yet.
+    fn indexes(body: &mut SendQueueBody) -> Option<Vec<u64>> {
+        let frame = body
+            .frame()
+            .now_or_never()?
+            .expect("not the end")
+            .expect("infallible");
+        let mut buffer = BytesMut::from(frame.into_data().expect("data"));
+        let mut messages = Vec::new();
+        Decoder::new(Stream::MsgApp, MemberId(2), MemberId(1))
+            .decode(&mut buffer, &mut messages)
+            .expect("own frames");
+        Some(messages.iter().map(|message| message.index).collect())
+    }
+
+    #[tokio::test]
+    async fn queued_messages_are_batched() {
+        let send_queue = Arc::new(SendQueue::new(Stream::MsgApp));
+        let (mut body, _) = attach(&send_queue);
+        assert_eq!(indexes(&mut body), None);
+        for index in 1..=3 {
+            assert!(matches!(
+                send_queue.offer(message(index)),
+                OfferResult::Queued
+            ));
+        }
+        assert_eq!(indexes(&mut body), Some(vec![1, 2, 3]));
+        assert_eq!(indexes(&mut body), None);
+    }
+
+    #[tokio::test]
+    async fn detached_queue_accepts_no_messages() {
+        let send_queue = Arc::new(SendQueue::new(Stream::MsgApp));
+        assert!(matches!(
+            send_queue.offer(message(1)),
+            OfferResult::Detached(_)
+        ));
+        drop(attach(&send_queue));
+        assert!(matches!(
+            send_queue.offer(message(1)),
+            OfferResult::Detached(_)
+        ));
+    }
+
+    #[tokio::test]
+    async fn full_queue_drops_messages() {
+        let send_queue = Arc::new(SendQueue::new(Stream::MsgApp));
+        let (_body, lost) = attach(&send_queue);
+        for index in 0..SEND_QUEUE_MESSAGES_MAX as u64 {
+            assert!(matches!(
+                send_queue.offer(message(index)),
+                OfferResult::Queued
+            ));
+        }
+        assert!(matches!(send_queue.offer(message(0)), OfferResult::Full));
+        drop(_body);
+        assert_eq!(
+            lost.load(Ordering::Relaxed),
+            1,
+            "one report for all that was lost"
+        );
+    }
+
+    #[tokio::test]
+    async fn new_stream_replaces_the_attached_stream() {
+        let send_queue = Arc::new(SendQueue::new(Stream::MsgApp));
+        let (mut old, _) = attach(&send_queue);
+        let (mut new, _) = attach(&send_queue);
+        assert!(old.frame().now_or_never().expect("ended").is_none());
+        drop(old);
+        assert!(matches!(send_queue.offer(message(7)), OfferResult::Queued));
+        assert_eq!(indexes(&mut new), Some(vec![7]));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn idle_stream_sends_heartbeats() {
+        let send_queue = Arc::new(SendQueue::new(Stream::MsgApp));
+        let (mut body, _) = attach(&send_queue);
+        let start = Instant::now();
+        let frame = body
+            .frame()
+            .await
+            .expect("not the end")
+            .expect("infallible");
+        assert_eq!(frame.into_data().expect("data").as_ref(), [0]);
+        assert!(start.elapsed() >= STREAM_HEARTBEAT);
+    }
+}

@@ -1,0 +1,92 @@
+//! What certificates are for.
+
+use rcgen::ExtendedKeyUsagePurpose as Purpose;
+
+use super::*;
+
+/// One that may sign others, as people's own often may.
+const CA_LEAF: LeafParams<'_> = LeafParams {
+    common_name: "home",
+    hosts: &["localhost", "127.0.0.1"],
+    serial: 77,
+    days: (-1, 1),
+    is_ca: true,
+    purposes: &[],
+};
+
+/// Both sides show a certificate like this.
+async fn mutual_handshake(leaf: LeafParams<'_>) -> io::Result<Negotiated> {
+    let ca = TestCa::new();
+    ca.issue("both", leaf);
+    let both = ca.settings("both", true);
+    handshake_from_settings(&both, &both).await
+}
+
+#[tokio::test]
+async fn ca_certificate_is_accepted_as_leaf() {
+    let negotiated = mutual_handshake(CA_LEAF).await.expect("they meet");
+    assert_eq!(
+        negotiated.certificate.expect("demanded").common_name,
+        "home"
+    );
+}
+
+#[tokio::test]
+async fn any_key_usage_allows_client_and_server() {
+    for may_sign in [false, true] {
+        let leaf = LeafParams {
+            purposes: &[Purpose::CodeSigning, Purpose::Any],
+            is_ca: may_sign,
+            ..CA_LEAF
+        };
+        mutual_handshake(leaf).await.expect("they meet");
+    }
+}
+
+#[tokio::test]
+async fn ca_leaf_is_checked_for_expiry_host_and_usage() {
+    for (expected, leaf) in [
+        (
+            "expired",
+            LeafParams {
+                days: (-2, -1),
+                ..CA_LEAF
+            },
+        ),
+        (
+            "not valid for name",
+            LeafParams {
+                hosts: &["elsewhere"],
+                ..CA_LEAF
+            },
+        ),
+        (
+            "incompatible key usage",
+            LeafParams {
+                purposes: &[Purpose::ClientAuth],
+                ..CA_LEAF
+            },
+        ),
+        (
+            "incompatible key usage",
+            LeafParams {
+                purposes: &[Purpose::CodeSigning],
+                ..CA_LEAF
+            },
+        ),
+    ] {
+        let result = mutual_handshake(leaf).await.expect_err(expected);
+        let message = reason(&result);
+        assert!(message.contains(expected), "{expected}: {message}");
+    }
+}
+
+#[tokio::test]
+async fn ca_leaf_from_untrusted_issuer_is_rejected() {
+    let (ca, other) = (TestCa::new(), TestCa::new());
+    other.issue("server", CA_LEAF);
+    let server = other.settings("server", false);
+    let result = handshake_from_settings(&server, &ca.anonymous_client()).await;
+    let message = reason(&result.expect_err("another authority of the same name"));
+    assert!(message.contains("signed by unknown authority"), "{message}");
+}

@@ -1,0 +1,199 @@
+//! Authorities, and the certificates, keys and lists of revoked ones that they write.
+
+use std::time::{Duration, SystemTime};
+
+use base64::prelude::{BASE64_STANDARD as BASE64, Engine as _};
+use rcgen::{
+    BasicConstraints, CertificateParams, CertificateRevocationListParams, DnType,
+    ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair, PKCS_ECDSA_P256_SHA256,
+    RevokedCertParams, SerialNumber, SignatureAlgorithm, SigningKey as _,
+};
+use tempfile::TempDir;
+
+use super::{TlsInfo, pem};
+
+/// An authority, with a directory for its files.
+pub(super) struct TestCa {
+    directory: TempDir,
+    issuer: Issuer<'static, KeyPair>,
+    /// Of all keys, its own and those of what it issues.
+    algorithm: &'static SignatureAlgorithm,
+}
+
+/// What a certificate says.
+#[derive(Clone, Copy)]
+pub(super) struct LeafParams<'a> {
+    pub(super) common_name: &'a str,
+    pub(super) hosts: &'a [&'a str],
+    pub(super) serial: u64,
+    /// From when it is valid until when, in days from now.
+    pub(super) days: (i64, i64),
+    /// Whether it may sign others.
+    pub(super) is_ca: bool,
+    /// What it is for; empty is for everything.
+    pub(super) purposes: &'a [ExtendedKeyUsagePurpose],
+}
+
+impl Default for LeafParams<'_> {
+    fn default() -> Self {
+        Self {
+            common_name: "",
+            hosts: &["localhost", "127.0.0.1"],
+            serial: 77,
+            days: (-1, 1),
+            is_ca: false,
+            purposes: &[],
+        }
+    }
+}
+
+fn in_days(days: i64) -> SystemTime {
+    let distance = Duration::from_secs(days.unsigned_abs() * 24 * 3600);
+    if days < 0 {
+        SystemTime::now() - distance
+    } else {
+        SystemTime::now() + distance
+    }
+}
+
+impl TestCa {
+    pub(super) fn new() -> Self {
+        Self::with(&PKCS_ECDSA_P256_SHA256)
+    }
+
+    pub(super) fn with(algorithm: &'static SignatureAlgorithm) -> Self {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let mut parameters = CertificateParams::default();
+        parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        parameters
+            .distinguished_name
+            .push(DnType::CommonName, "authority");
+        let key = KeyPair::generate_for(algorithm).expect("a key");
+        let certificate = parameters.self_signed(&key).expect("a certificate");
+        std::fs::write(directory.path().join("ca.pem"), certificate.pem()).expect("written");
+        Self {
+            directory,
+            issuer: Issuer::new(parameters, key),
+            algorithm,
+        }
+    }
+
+    pub(super) fn path(&self, name: &str) -> String {
+        let path = self.directory.path().join(name);
+        path.to_str().expect("it is text").to_owned()
+    }
+
+    /// Writes `name.pem` and `name.key`.
+    pub(super) fn issue(&self, name: &str, leaf: LeafParams<'_>) {
+        let hosts: Vec<_> = leaf.hosts.iter().map(|host| (*host).to_owned()).collect();
+        let mut parameters = CertificateParams::new(hosts).expect("they are hosts");
+        parameters.distinguished_name = rcgen::DistinguishedName::new();
+        if !leaf.common_name.is_empty() {
+            parameters
+                .distinguished_name
+                .push(DnType::CommonName, leaf.common_name);
+        }
+        if leaf.is_ca {
+            parameters.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        }
+        parameters.extended_key_usages = leaf.purposes.to_vec();
+        parameters.serial_number = Some(SerialNumber::from(leaf.serial));
+        parameters.not_before = in_days(leaf.days.0).into();
+        parameters.not_after = in_days(leaf.days.1).into();
+        let key = KeyPair::generate_for(self.algorithm).expect("a key");
+        let certificate = parameters
+            .signed_by(&key, &self.issuer)
+            .expect("a certificate");
+        std::fs::write(self.path(&format!("{name}.pem")), certificate.pem()).expect("written");
+        std::fs::write(self.path(&format!("{name}.key")), key.serialize_pem()).expect("written");
+    }
+
+    /// Makes a certificate one of the first version: nothing says which it is, and there are no extensions.
+    pub(super) fn convert_to_v1(&self, name: &str) {
+        let path = self.path(&format!("{name}.pem"));
+        let pem = std::fs::read(&path).expect("it was issued");
+        let certificate = pem::chain(&pem).expect("it is one").remove(0);
+        let [signed, algorithm, _] = &parts(&certificate)[..] else {
+            panic!("a certificate has three parts");
+        };
+        let fields = parts(signed);
+        let signed = sequence(&fields[1..fields.len() - 1].concat());
+        let signature = self.issuer.key().sign(&signed).expect("there is a key");
+        let bits = [&[0x03, signature.len() as u8 + 1, 0][..], &signature].concat();
+        let v1_der = sequence(&[&signed, *algorithm, &bits].concat());
+        let text = BASE64.encode(v1_der);
+        let text = format!("-----BEGIN CERTIFICATE-----\n{text}\n-----END CERTIFICATE-----\n");
+        std::fs::write(path, text).expect("written");
+    }
+
+    /// Writes `crl.der`.
+    pub(super) fn revoke(&self, serials: &[u64]) {
+        let revoked = serials.iter().map(|serial| RevokedCertParams {
+            serial_number: SerialNumber::from(*serial),
+            revocation_time: in_days(-1).into(),
+            reason_code: None,
+            invalidity_date: None,
+        });
+        let list = CertificateRevocationListParams {
+            this_update: in_days(-1).into(),
+            next_update: in_days(1).into(),
+            crl_number: SerialNumber::from(1),
+            issuing_distribution_point: None,
+            revoked_certs: revoked.collect(),
+            key_identifier_method: KeyIdMethod::Sha256,
+        };
+        let list = list.signed_by(&self.issuer).expect("a list");
+        std::fs::write(self.path("crl.der"), list.der()).expect("written");
+    }
+
+    /// Settings with one of the pairs and, if asked, this authority.
+    pub(super) fn settings(&self, name: &str, trusts_ca: bool) -> TlsInfo {
+        TlsInfo {
+            cert_file: self.path(&format!("{name}.pem")),
+            key_file: self.path(&format!("{name}.key")),
+            trusted_ca_file: if trusts_ca {
+                self.path("ca.pem")
+            } else {
+                String::new()
+            },
+            ..TlsInfo::default()
+        }
+    }
+
+    /// Settings of a client without a certificate.
+    pub(super) fn anonymous_client(&self) -> TlsInfo {
+        TlsInfo {
+            trusted_ca_file: self.path("ca.pem"),
+            ..TlsInfo::default()
+        }
+    }
+}
+
+/// What is in a sequence of DER, each whole.
+fn parts(sequence: &[u8]) -> Vec<&[u8]> {
+    /// How many bytes stand before the contents, and how many there are in all.
+    fn lengths(element: &[u8]) -> (usize, usize) {
+        let first = usize::from(element[1]);
+        if first < 0x80 {
+            return (2, 2 + first);
+        }
+        let head = 2 + first - 0x80;
+        let length = element[2..head].iter();
+        let length = length.fold(0, |length, byte| length << 8 | usize::from(*byte));
+        (head, head + length)
+    }
+    let (head, all) = lengths(sequence);
+    let mut rest = &sequence[head..all];
+    let mut parts = Vec::new();
+    while !rest.is_empty() {
+        let (part, more) = rest.split_at(lengths(rest).1);
+        parts.push(part);
+        rest = more;
+    }
+    parts
+}
+
+fn sequence(contents: &[u8]) -> Vec<u8> {
+    let length = (contents.len() as u16).to_be_bytes();
+    [&[0x30, 0x82], &length[..], contents].concat()
+}

@@ -1,0 +1,339 @@
+//! Whose certificates are accepted.
+
+use std::sync::Arc;
+
+use rcgen::PKCS_ECDSA_P521_SHA512;
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::rustls::ServerConfig;
+use tokio_rustls::rustls::sign::SingleCertAndKey;
+
+use super::*;
+
+#[tokio::test]
+async fn client_needs_server_ca_but_no_certificate() {
+    let ca = TestCa::new();
+    ca.issue("server", LeafParams::default());
+    let server = ca.settings("server", false);
+    let negotiated = handshake_from_settings(&server, &ca.anonymous_client()).await;
+    assert_eq!(negotiated.expect("they meet").certificate, None);
+    handshake_from_settings(&server, &TestCa::new().anonymous_client())
+        .await
+        .expect_err("another authority");
+    let insecure = TlsInfo {
+        insecure_skip_verify: true,
+        ..TestCa::new().anonymous_client()
+    };
+    handshake_from_settings(&server, &insecure)
+        .await
+        .expect("anybody will do");
+}
+
+#[tokio::test]
+async fn trusted_ca_file_requires_client_certificates() {
+    let ca = TestCa::new();
+    ca.issue("server", LeafParams::default());
+    let leaf = LeafParams {
+        common_name: "alice",
+        ..LeafParams::default()
+    };
+    ca.issue("client", leaf);
+    let server = ca.settings("server", true);
+    let client = ca.settings("client", true);
+    let negotiated = handshake_from_settings(&server, &client)
+        .await
+        .expect("they meet");
+    let presented = negotiated.certificate.expect("it was demanded");
+    assert_eq!(presented.common_name, "alice");
+    assert_eq!(presented.dns_names, ["localhost"]);
+    assert_eq!(presented.addresses, [LOOPBACK]);
+
+    handshake_from_settings(&server, &ca.anonymous_client())
+        .await
+        .expect_err("no certificate");
+    let other = TestCa::new();
+    other.issue("client", leaf);
+    let client = TlsInfo {
+        trusted_ca_file: ca.path("ca.pem"),
+        ..other.settings("client", false)
+    };
+    handshake_from_settings(&server, &client)
+        .await
+        .expect_err("a certificate of another authority");
+}
+
+#[tokio::test]
+async fn a_valid_certificate_is_rejected_without_its_private_key() {
+    let ca = TestCa::new();
+    let provider = suites::provider(&TlsInfo::default()).unwrap();
+    let [mut stolen, own] = ["victim", "thief"].map(|name| {
+        ca.issue(name, LeafParams::default());
+        let pair = ["pem", "key"].map(|kind| ca.path(&format!("{name}.{kind}")).into());
+        files::read_pair(&pair, &provider).unwrap()
+    });
+    stolen.key = own.key;
+    let genuine = ServerTls::new(&ca.settings("victim", false)).unwrap();
+    let mut config = ServerConfig::clone(&genuine.config());
+    config.cert_resolver = Arc::new(SingleCertAndKey::from(stolen));
+    let acceptor = TlsAcceptor::from(Arc::new(config));
+    for version in ["TLS1.2", "TLS1.3"] {
+        let client = ClientTls::new(&TlsInfo {
+            max_version: TlsVersion::parse(version).unwrap(),
+            ..ca.anonymous_client()
+        });
+        let (client, (client_io, server_io)) = (client.unwrap(), tokio::io::duplex(64 * 1024));
+        let (connected, _) = tokio::join!(
+            client.connect("localhost", client_io),
+            acceptor.accept(server_io)
+        );
+        let error = connected.expect_err(version).to_string();
+        assert!(error.contains("BadSignature"), "{version}: {error}");
+    }
+}
+
+/// Those that etcd makes for itself are on this curve.
+#[tokio::test]
+async fn p521_keys_are_supported() {
+    let ca = TestCa::with(&PKCS_ECDSA_P521_SHA512);
+    ca.issue("server", LeafParams::default());
+    ca.issue("client", LeafParams::default());
+    for version in ["TLS1.2", "TLS1.3"] {
+        let client = TlsInfo {
+            max_version: TlsVersion::parse(version).expect("there is"),
+            ..ca.settings("client", true)
+        };
+        let negotiated = handshake_from_settings(&ca.settings("server", true), &client).await;
+        let presented = negotiated.expect("they meet").certificate;
+        assert_eq!(presented.expect("it was demanded").dns_names, ["localhost"]);
+    }
+}
+
+#[tokio::test]
+async fn x509_v1_client_certificates_are_supported() {
+    let ca = TestCa::new();
+    ca.issue("server", LeafParams::default());
+    let server = ca.settings("server", true);
+    let alice = LeafParams {
+        common_name: "alice",
+        hosts: &["unseen"],
+        ..LeafParams::default()
+    };
+    ca.issue("client", alice);
+    ca.convert_to_v1("client");
+    let client = ca.settings("client", true);
+    for version in ["TLS1.2", "TLS1.3"] {
+        let client = TlsInfo {
+            max_version: TlsVersion::parse(version).expect("there is"),
+            ..client.clone()
+        };
+        let negotiated = handshake_from_settings(&server, &client)
+            .await
+            .expect("they meet");
+        let presented = negotiated.certificate.expect("it was demanded");
+        assert_eq!(presented.common_name, "alice");
+        assert!(presented.dns_names.is_empty());
+    }
+
+    let other = TestCa::new();
+    other.issue("client", alice);
+    other.convert_to_v1("client");
+    let client = TlsInfo {
+        trusted_ca_file: ca.path("ca.pem"),
+        ..other.settings("client", false)
+    };
+    let result = handshake_from_settings(&server, &client).await;
+    result.expect_err("an authority of the same name");
+    for days in [(-3, -1), (1, 3)] {
+        ca.issue("client", LeafParams { days, ..alice });
+        ca.convert_to_v1("client");
+        let result = handshake_from_settings(&server, &ca.settings("client", true)).await;
+        result.expect_err("out of its time");
+    }
+}
+
+#[tokio::test]
+async fn certificate_outside_validity_period_is_rejected() {
+    let ca = TestCa::new();
+    ca.issue("server", LeafParams::default());
+    let server = ca.settings("server", true);
+    for days in [(-3, -1), (1, 3)] {
+        let leaf = LeafParams {
+            days,
+            ..LeafParams::default()
+        };
+        ca.issue("client", leaf);
+        let result = handshake_from_settings(&server, &ca.settings("client", true)).await;
+        result.expect_err("out of its time");
+        ca.issue("late", leaf);
+        let late = ca.settings("late", false);
+        let result = handshake_from_settings(&late, &ca.anonymous_client()).await;
+        result.expect_err("the server's is out of its time");
+    }
+}
+
+#[tokio::test]
+async fn allowlists_restrict_common_names_and_hosts() {
+    let ca = TestCa::new();
+    ca.issue("server", LeafParams::default());
+    ca.issue(
+        "client",
+        LeafParams {
+            common_name: "alice",
+            hosts: &["*.example.com", "10.0.0.7"],
+            ..LeafParams::default()
+        },
+    );
+    let client = ca.settings("client", true);
+    for (cns, hosts, is_accepted) in [
+        (vec!["bob", "alice"], vec![], true),
+        (vec!["bob"], vec![], false),
+        (vec![], vec!["alice"], false),
+        (vec![], vec!["a.example.com"], true),
+        (vec![], vec!["a.b.example.com", "10.0.0.8"], false),
+        (vec![], vec!["10.0.0.7"], true),
+    ] {
+        let texts = |texts: &[&str]| texts.iter().map(|text| (*text).to_owned()).collect();
+        let server = TlsInfo {
+            allowed_cns: texts(&cns),
+            allowed_hostnames: texts(&hosts),
+            ..ca.settings("server", true)
+        };
+        let outcome = handshake_from_settings(&server, &client).await;
+        assert_eq!(
+            outcome.is_ok(),
+            is_accepted,
+            "{cns:?} {hosts:?}: {outcome:?}"
+        );
+        if let Err(result) = outcome {
+            assert_eq!(reason(&result), "remote error: tls: bad certificate");
+        }
+    }
+}
+
+#[tokio::test]
+async fn crl_changes_apply_without_restart() {
+    let ca = TestCa::new();
+    ca.issue("server", LeafParams::default());
+    let leaf = LeafParams {
+        serial: 0x80_12_34,
+        ..LeafParams::default()
+    };
+    ca.issue("client", leaf);
+    ca.revoke(&[1, 0x12_34]);
+    let server = ServerTls::new(&TlsInfo {
+        crl_file: ca.path("crl.der"),
+        ..ca.settings("server", true)
+    });
+    let server = server.expect("the settings are good");
+    let client = ClientTls::new(&ca.settings("client", true)).expect("good, too");
+    handshake(&server, &client, LOOPBACK)
+        .await
+        .expect("not revoked");
+    ca.revoke(&[1, 0x12_34, 0x80_12_34]);
+    let result = handshake(&server, &client, LOOPBACK).await;
+    result.expect_err("revoked");
+    std::fs::write(ca.path("crl.der"), b"no list").expect("written");
+    let result = handshake(&server, &client, LOOPBACK).await;
+    result.expect_err("nobody knows what is revoked");
+    ca.revoke(&[]);
+    handshake(&server, &client, LOOPBACK)
+        .await
+        .expect("pardoned");
+}
+
+#[tokio::test]
+async fn client_address_must_match_certificate() {
+    let ca = TestCa::new();
+    ca.issue("server", LeafParams::default());
+    for (hosts, from, is_accepted) in [
+        (&["10.0.0.7"][..], "10.0.0.7", true),
+        (&["10.0.0.7"], "::ffff:10.0.0.7", true),
+        (&["10.0.0.7"], "10.0.0.8", false),
+        (&["10.0.0.7", "localhost"], "127.0.0.1", true),
+        (&["localhost"], "10.0.0.8", false),
+        (&[], "10.0.0.8", true),
+    ] {
+        let leaf = LeafParams {
+            hosts,
+            ..LeafParams::default()
+        };
+        ca.issue("client", leaf);
+        let client = ClientTls::new(&ca.settings("client", true)).expect("good");
+        let from = from.parse().expect("an address");
+        let info = ca.settings("server", true);
+        let server = ServerTls::new(&info).expect("good");
+        let outcome = handshake(&server, &client, from).await;
+        outcome.expect("nobody compares");
+        let checking = server.clone().with_client_address_check(&info);
+        let outcome = handshake(&checking, &client, from).await;
+        assert_eq!(
+            outcome.is_ok(),
+            is_accepted,
+            "{hosts:?} from {from}: {outcome:?}"
+        );
+        let skipping = TlsInfo {
+            skip_client_san_verify: true,
+            ..info
+        };
+        let skipping = server.with_client_address_check(&skipping);
+        let outcome = handshake(&skipping, &client, from).await;
+        outcome.expect("the check is left out");
+    }
+}
+
+#[tokio::test]
+async fn ca_rotation_needs_no_restart_and_keeps_connections_open() {
+    let (old, new) = (TestCa::new(), TestCa::new());
+    for ca in [&old, &new] {
+        ca.issue("client", LeafParams::default());
+    }
+    old.issue("server", LeafParams::default());
+    let server = ServerTls::new(&old.settings("server", true)).expect("good");
+    let client_of = |ca: &TestCa| {
+        let info = TlsInfo {
+            trusted_ca_file: old.path("ca.pem"),
+            ..ca.settings("client", false)
+        };
+        ClientTls::new(&info).expect("good")
+    };
+    let (old_client, new_client) = (client_of(&old), client_of(&new));
+    let result = handshake(&server, &new_client, LOOPBACK).await;
+    result.expect_err("it is not trusted yet");
+    let (client_io, server_io) = tokio::io::duplex(1024);
+    let (connected, accepted) = tokio::join!(
+        old_client.connect("localhost", client_io),
+        server.accept(server_io, Some(LOOPBACK))
+    );
+    let (mut client_io, mut server_io) = (
+        connected.expect("trusted"),
+        accepted.expect("trusted").stream,
+    );
+
+    let [mut both, added] =
+        [&old, &new].map(|ca| std::fs::read_to_string(ca.path("ca.pem")).expect("it is there"));
+    both += &added;
+    std::fs::write(old.path("ca.pem"), both).expect("written");
+    for client in [&old_client, &new_client] {
+        handshake(&server, client, LOOPBACK)
+            .await
+            .expect("both are trusted");
+    }
+    std::fs::write(old.path("ca.pem"), "no certificate").expect("written");
+    handshake(&server, &new_client, LOOPBACK)
+        .await
+        .expect("the last good ones stay");
+    std::fs::write(old.path("ca.pem"), added).expect("written");
+    let result = handshake(&server, &old_client, LOOPBACK).await;
+    result.expect_err("neither side trusts the old one any more");
+
+    client_io
+        .write_all(b"still here")
+        .await
+        .expect("it is open");
+    client_io.flush().await.expect("it is open");
+    let mut received = [0; 10];
+    server_io
+        .read_exact(&mut received)
+        .await
+        .expect("it is open");
+    assert_eq!(&received, b"still here");
+}

@@ -1,0 +1,283 @@
+//! Asks members for the hashes of their data: for the node, which compares them now and then, and before the start.
+//!
+//! Owns the asking alone. When to ask and what the answers mean is decided in the core.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use http::StatusCode;
+use quorate_core::boundary::{GatheredHashes, Input};
+use quorate_core::corruption::{
+    Finding, FindingKind, MemberHash, PeerHash, PeerHashError, compare_at_start,
+};
+use quorate_core::error::RequestError;
+use quorate_core::mvcc::View;
+use quorate_core::node::Recovered;
+use quorate_core::types::{ClusterId, MemberId, Revision};
+use quorate_core::wal::Metadata;
+use quorate_net::peer::{CallError, Endpoint, PeerClient, Transport, TransportConfig};
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+use tracing::{error, info, warn};
+
+use crate::config::Config;
+use crate::queue::Queue;
+use crate::state::ServerState;
+
+/// What the node wants to know.
+#[derive(Debug)]
+pub(crate) struct HashQuery {
+    /// Names the answer.
+    pub(crate) number: u64,
+    /// At which revision; `None` is that of the own hash.
+    pub(crate) revision: Option<Revision>,
+    /// The members to ask.
+    pub(crate) peers: Vec<MemberId>,
+}
+
+/// Answers the node's questions for as long as it asks.
+pub(crate) async fn serve_queries(
+    mut queries: mpsc::UnboundedReceiver<HashQuery>,
+    transport: Arc<Transport>,
+    state: Arc<ServerState>,
+    inbox: Arc<Queue<Input>>,
+) {
+    while let Some(HashQuery {
+        number,
+        revision,
+        peers,
+    }) = queries.recv().await
+    {
+        let local = match revision {
+            Some(_) => None,
+            None => Some(hash_local(&state, Revision(0)).await),
+        };
+        let at = match &local {
+            Some(Ok(local)) => Some(local.hash.hash_revision),
+            Some(Err(_)) => None,
+            None => revision,
+        };
+        let fetches = peers.into_iter().map(|member| {
+            let (transport, state) = (&transport, &state);
+            async move {
+                let no_revision =
+                    PeerHashError::NoAnswer("no revision is available to compare".to_owned());
+                let response = match at {
+                    Some(revision) => {
+                        let endpoints = transport.endpoints(member);
+                        let request_timeout = state.limits.request_timeout;
+                        let client = transport.client();
+                        fetch_peer_hash(
+                            client,
+                            &endpoints,
+                            state.cluster,
+                            revision,
+                            request_timeout,
+                        )
+                        .await
+                    }
+                    None => Err(no_revision),
+                };
+                PeerHash {
+                    member,
+                    answer: response,
+                }
+            }
+        });
+        let peers = join_all(fetches).await;
+        let gathered = GatheredHashes {
+            number,
+            own: local,
+            peers,
+        };
+        inbox.push(Input::HashesGathered(gathered));
+    }
+}
+
+/// Hashes this member's data, beside everything else that goes on.
+pub(crate) async fn hash_local(
+    state: &ServerState,
+    revision: Revision,
+) -> Result<MemberHash, RequestError> {
+    let view = state.view.clone();
+    let started = std::time::Instant::now();
+    let hashed = tokio::task::spawn_blocking(move || hash(&view, revision)).await;
+    let hashed = hashed.map_err(|_| RequestError::Stopped)??;
+    state.metrics.hash_revision.observe(started.elapsed());
+    Ok(hashed)
+}
+
+fn hash(view: &View, revision: Revision) -> Result<MemberHash, RequestError> {
+    let newest = view.revision();
+    let hash = view.hash_kv(revision)?;
+    let newest = newest.max(hash.hash_revision);
+    Ok(MemberHash { hash, newest })
+}
+
+/// Asks a member at one of its URLs after the other.
+async fn fetch_peer_hash(
+    client: &PeerClient,
+    endpoints: &[Endpoint],
+    cluster: ClusterId,
+    revision: Revision,
+    request_timeout: Duration,
+) -> Result<MemberHash, PeerHashError> {
+    let mut refusal = PeerHashError::NoAnswer("the member has no known peer URL".to_owned());
+    for endpoint in endpoints {
+        refusal = match timeout(request_timeout, client.hash_kv(endpoint, cluster, revision)).await
+        {
+            Ok(Ok(response)) => {
+                let newest = response.header.map_or(0, |header| header.revision);
+                let hash = quorate_core::mvcc::HashKv {
+                    hash: response.hash,
+                    compact_revision: Revision(response.compact_revision),
+                    hash_revision: Revision(response.hash_revision),
+                };
+                let newest = Revision(newest);
+                return Ok(MemberHash { hash, newest });
+            }
+            Ok(Err(error)) => classify_error(error),
+            Err(_) => PeerHashError::NoAnswer("context deadline exceeded".to_owned()),
+        };
+    }
+    Err(refusal)
+}
+
+fn classify_error(error: CallError) -> PeerHashError {
+    let CallError::Refused { status, text } = &error else {
+        return PeerHashError::NoAnswer(error.to_string());
+    };
+    let contains = |words| text.contains(words);
+    match *status {
+        StatusCode::BAD_REQUEST if contains("mvcc: required revision has been compacted") => {
+            PeerHashError::Compacted
+        }
+        StatusCode::BAD_REQUEST if contains("mvcc: required revision is a future revision") => {
+            PeerHashError::FutureRevision
+        }
+        StatusCode::PRECONDITION_FAILED if contains("cluster ID mismatch") => {
+            PeerHashError::OtherCluster
+        }
+        _ => PeerHashError::NoAnswer(format!("unknown error: {text}")),
+    }
+}
+
+/// Feature gate InitialCorruptCheck: compares what the disk held with what the others have, before this member takes part.
+///
+/// # Errors
+/// In etcd's words, if the data differ.
+pub(crate) async fn initial_check(
+    config: &Config,
+    wire: &TransportConfig,
+    metadata: Metadata,
+    recovered: &Recovered,
+) -> Result<(), String> {
+    let own = format!("{:x}", metadata.member.0);
+    let request_timeout = config.request_timeout();
+    info!(
+        "local-member-id" = own,
+        patience = ?request_timeout,
+        "starting initial corruption check"
+    );
+    let view = recovered.view();
+    let hashed = hash(&view, Revision(0))
+        .map_err(|error| format!("{own} failed to fetch hash ({error})"))?;
+    if !view.is_hash_comparable_at(hashed.hash.hash_revision) {
+        info!(
+            "local-member-id" = own,
+            "initial corruption checking passed; no keys to compare"
+        );
+        return Ok(());
+    }
+    let client = PeerClient::new(wire);
+    let others = recovered.members().into_iter();
+    let fetches = others
+        .filter(|member| member.id != metadata.member)
+        .map(|member| {
+            let urls = member.peer_urls.iter();
+            let endpoints: Vec<_> = urls.filter_map(|url| Endpoint::parse(url).ok()).collect();
+            let (client, revision) = (&client, hashed.hash.hash_revision);
+            async move {
+                let response = fetch_peer_hash(
+                    client,
+                    &endpoints,
+                    metadata.cluster,
+                    revision,
+                    request_timeout,
+                )
+                .await;
+                PeerHash {
+                    member: member.id,
+                    answer: response,
+                }
+            }
+        });
+    let peers = join_all(fetches).await;
+    let findings = compare_at_start(hashed.hash, &peers);
+    log_findings(metadata.member, &findings);
+    if findings.iter().any(|finding| finding.kind.is_corruption()) {
+        let reason = format!("{own} found data inconsistency with peers");
+        error!(error = reason, "checkInitialHashKV failed");
+        return Err(reason);
+    }
+    info!(
+        "local-member-id" = own,
+        "initial corruption checking passed; no corruption"
+    );
+    Ok(())
+}
+
+/// Tells what a comparison has found.
+pub(crate) fn log_findings(own: MemberId, findings: &[Finding]) {
+    for Finding { member, kind } in findings {
+        let local = format!("{:x}", own.0);
+        let remote = format!("{:x}", member.0);
+        let detail = describe(kind);
+        if matches!(kind, FindingKind::NoMajority) {
+            error!("local-member-id" = local, "{kind}");
+        } else {
+            warn!(
+                "local-member-id" = local,
+                "remote-peer-id" = remote,
+                detail,
+                "{kind}"
+            );
+        }
+    }
+}
+
+fn describe(kind: &FindingKind) -> String {
+    match kind {
+        FindingKind::OtherHash { own, other, .. } | FindingKind::OtherCompaction { own, other } => {
+            format!(
+                "local hash {} at revision {} (compact revision {}); remote hash {} at revision {} \
+                 (compact revision {})",
+                own.hash,
+                own.hash_revision.0,
+                own.compact_revision.0,
+                other.hash,
+                other.hash_revision.0,
+                other.compact_revision.0
+            )
+        }
+        FindingKind::OwnHashChanged { first, second } => format!(
+            "the local hash changed from {} to {} at revision {}",
+            first.hash, second.hash, first.hash_revision.0
+        ),
+        FindingKind::AheadOfLeader { newest, leader } => {
+            format!(
+                "the follower is at revision {}, the leader at {}",
+                newest.0, leader.0
+            )
+        }
+        FindingKind::CompactedBeyondLeader { compacted, leader } => {
+            format!(
+                "the follower's compact revision is {}, the leader's is {}",
+                compacted.0, leader.0
+            )
+        }
+        FindingKind::Refused(refusal) => refusal.to_string(),
+        FindingKind::NoMajority => String::new(),
+    }
+}

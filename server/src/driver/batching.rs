@@ -1,0 +1,162 @@
+//! Proposals wait for each other while many are under way.
+//!
+//! A round of replication costs every member a write, a sync, two messages and the wake-ups between them, whether it carries
+//! one entry or a hundred. The threads of consensus go before those of clients, so that under load they would begin a round
+//! for every handful of proposals, and take the processor from the next ones.
+
+use std::time::Duration;
+
+use quorate_core::boundary::{Input, Request};
+use quorate_core::types::Time;
+
+/// With fewer proposals under way none waits.
+const IN_FLIGHT_MIN: usize = 32;
+
+/// None waits for longer.
+const BATCH_DELAY_MAX: Duration = Duration::from_millis(2);
+
+/// The proposals that the node has not been given yet.
+#[derive(Debug)]
+pub(super) struct ProposalBatcher {
+    held: Vec<Input>,
+    /// When they go at the latest.
+    due: Time,
+}
+
+impl ProposalBatcher {
+    pub(super) fn new() -> Self {
+        Self {
+            held: Vec::new(),
+            due: Time::NEVER,
+        }
+    }
+
+    pub(super) fn deadline(&self) -> Time {
+        self.due
+    }
+
+    /// Takes the proposals out of these inputs, or adds those that have waited: once they are half as many as are under way.
+    pub(super) fn hold_or_release(&mut self, now: Time, in_flight: usize, inputs: &mut Vec<Input>) {
+        let is_busy = in_flight >= IN_FLIGHT_MIN;
+        if is_busy && now < self.due && !inputs.iter().any(must_follow_proposals) {
+            self.held
+                .extend(inputs.extract_if(.., |batcher| is_proposal(batcher)));
+            if self.held.is_empty() {
+                return;
+            }
+            if self.held.len() < in_flight / 2 {
+                self.due = self.due.min(now.after(BATCH_DELAY_MAX));
+                return;
+            }
+        }
+        self.due = Time::NEVER;
+        inputs.splice(..0, self.held.drain(..));
+    }
+}
+
+fn as_request(input: &Input) -> Option<&Request> {
+    match input {
+        Input::Request { request, .. } => Some(request),
+        _ => None,
+    }
+}
+
+fn is_proposal(input: &Input) -> bool {
+    matches!(as_request(input), Some(Request::Propose(_)))
+}
+
+/// Whether this is not to overtake proposals, as a change of the leader or the members is not.
+fn must_follow_proposals(input: &Input) -> bool {
+    use Request::{LeaseRenew, Propose, ReadIndex};
+    as_request(input).is_some_and(|it| !matches!(it, Propose(_) | ReadIndex | LeaseRenew(_)))
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_core::types::{MemberId, Ticket};
+
+    use super::*;
+
+    const MANY: usize = 2 * IN_FLIGHT_MIN;
+
+    fn request_input(ticket: u64, request: Request) -> Input {
+        let ticket = Ticket(ticket);
+        Input::Request { ticket, request }
+    }
+
+    fn proposals(tickets: std::ops::Range<u64>) -> Vec<Input> {
+        let propose = |ticket| request_input(ticket, Request::Propose("entry".into()));
+        tickets.map(propose).collect()
+    }
+
+    /// The tickets that go on.
+    fn hold_or_release(
+        batcher: &mut ProposalBatcher,
+        now: Time,
+        in_flight: usize,
+        mut inputs: Vec<Input>,
+    ) -> Vec<u64> {
+        batcher.hold_or_release(now, in_flight, &mut inputs);
+        let ticket = |input| match input {
+            Input::Request { ticket, .. } => ticket.0,
+            _ => unreachable!("only requests are sifted here"),
+        };
+        inputs.into_iter().map(ticket).collect()
+    }
+
+    /// One that holds ticket 0 since time 0.
+    fn batcher_with_held_proposal() -> ProposalBatcher {
+        let mut batcher = ProposalBatcher::new();
+        assert!(hold_or_release(&mut batcher, Time(0), MANY, proposals(0..1)).is_empty());
+        batcher
+    }
+
+    #[test]
+    fn proposals_are_not_held_under_light_load() {
+        let mut batcher = ProposalBatcher::new();
+        let few = IN_FLIGHT_MIN - 1;
+        assert_eq!(
+            hold_or_release(&mut batcher, Time(0), few, proposals(0..1)),
+            [0]
+        );
+        assert_eq!(batcher.deadline(), Time::NEVER);
+        assert_eq!(
+            hold_or_release(
+                &mut batcher_with_held_proposal(),
+                Time(0),
+                few,
+                proposals(1..2)
+            ),
+            [0, 1]
+        );
+    }
+
+    #[test]
+    fn full_batch_is_released_in_order() {
+        let (mut batcher, enough) = (batcher_with_held_proposal(), MANY as u64 / 2);
+        assert!(hold_or_release(&mut batcher, Time(1), MANY, proposals(1..enough - 1)).is_empty());
+        let released = hold_or_release(&mut batcher, Time(2), MANY, proposals(enough - 1..enough));
+        assert_eq!(released, Vec::from_iter(0..enough));
+        assert_eq!(batcher.deadline(), Time::NEVER);
+    }
+
+    #[test]
+    fn first_held_proposal_sets_the_deadline() {
+        let (mut batcher, due) = (batcher_with_held_proposal(), Time(0).after(BATCH_DELAY_MAX));
+        assert!(hold_or_release(&mut batcher, Time(due.0 - 1), MANY, proposals(1..2)).is_empty());
+        assert_eq!(batcher.deadline(), due);
+        assert_eq!(hold_or_release(&mut batcher, due, MANY, Vec::new()), [0, 1]);
+    }
+
+    #[test]
+    fn reads_overtake_held_proposals_but_leadership_transfer_does_not() {
+        let mut batcher = batcher_with_held_proposal();
+        let read = vec![request_input(1, Request::ReadIndex)];
+        assert_eq!(hold_or_release(&mut batcher, Time(0), MANY, read), [1]);
+        let transfer = vec![request_input(2, Request::TransferLeader(Some(MemberId(2))))];
+        assert_eq!(
+            hold_or_release(&mut batcher, Time(0), MANY, transfer),
+            [0, 2]
+        );
+    }
+}

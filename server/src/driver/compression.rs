@@ -1,0 +1,65 @@
+//! The packing thread: makes the store smaller, a chunk at a time, when the processor is free.
+
+use std::convert::Infallible;
+use std::time::{Duration, Instant};
+
+use quorate_core::mvcc::{Compressor, View};
+use quorate_core::replica::Offloader;
+use quorate_core::wal;
+
+use crate::host::{SharedDisk, Worker};
+use crate::priority::ThreadPriority;
+
+/// From one look to the next: at the files, and at the store when there was nothing to pack.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The state of the packing thread. Its queue stays empty.
+#[derive(Debug)]
+pub(crate) struct CompressionWorker<D> {
+    compressor: Compressor,
+    offloader: Offloader<D>,
+    next_step: Instant,
+    next_scan: Instant,
+}
+
+impl<D: SharedDisk> CompressionWorker<D> {
+    pub(crate) fn new(view: &View, disk: D, wal: wal::Options) -> Self {
+        let mut compressor = view.compressor();
+        let mut offloader = Offloader::new(view, disk, wal);
+        // Simulated members hold little, all of which is to be packed or lent at some time.
+        if cfg!(madsim) {
+            (compressor, offloader) = (compressor.eager_skipping_half(), offloader.eager());
+        }
+        let now = Instant::now();
+        Self {
+            compressor,
+            offloader,
+            next_step: now,
+            next_scan: now,
+        }
+    }
+}
+
+impl<D: SharedDisk> Worker for CompressionWorker<D> {
+    type Item = Infallible;
+
+    const PRIORITY: ThreadPriority = ThreadPriority::Background;
+
+    fn deadline(&self) -> Option<Instant> {
+        Some(self.next_step)
+    }
+
+    fn work(&mut self, _: &mut Vec<Infallible>) {
+        let now = Instant::now();
+        if now >= self.next_scan {
+            self.next_scan = now + POLL_INTERVAL;
+            self.offloader.poll();
+        }
+        let steps = [self.compressor.step(), self.offloader.step()];
+        if !steps.contains(&true) {
+            self.next_step = Instant::now() + POLL_INTERVAL;
+        }
+    }
+
+    fn on_close(self) {}
+}

@@ -1,0 +1,228 @@
+//! A disk for work in the background: checkpoints, and segments that are filled with zeros ahead of use.
+//!
+//! Hundreds of megabytes that reach the device at once hold up every sync of the log behind them. So what is written
+//! through this disk becomes durable in small steps. It never changes what is written.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Instant;
+
+use bytes::Bytes;
+use quorate_core::disk::{Content, Disk, DiskError, DiskErrorKind, DiskFile};
+
+use crate::metrics::Metrics;
+
+/// Bytes of a step: a millisecond or a few of a usual device.
+const STEP_BYTES: u64 = 1 << 20;
+
+/// A disk that is written in steps.
+#[derive(Clone, Debug)]
+pub(crate) struct IncrementalSyncDisk<D> {
+    disk: D,
+    /// Told how long each step took.
+    metrics: Option<Arc<Metrics>>,
+    /// Ends the work on all of its files at their next step.
+    pub(crate) cancel: CancelFlag,
+}
+
+/// Tells long work that nobody waits for it any more.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct CancelFlag(Arc<AtomicBool>);
+
+impl CancelFlag {
+    pub(crate) fn set(&self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_set(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
+/// A file of it.
+#[derive(Debug)]
+pub(crate) struct IncrementalSyncFile<F> {
+    file: F,
+    /// Bytes written since the last step.
+    unsynced_bytes: u64,
+    path: String,
+    cancel: CancelFlag,
+    metrics: Option<Arc<Metrics>>,
+}
+
+impl<D> IncrementalSyncDisk<D> {
+    pub(crate) fn new(disk: D) -> Self {
+        Self {
+            disk,
+            metrics: None,
+            cancel: CancelFlag::default(),
+        }
+    }
+
+    /// A disk for images, whose steps are what etcd calls commits of its backend: little is written, and then durable.
+    pub(crate) fn with_metrics(disk: D, metrics: Arc<Metrics>) -> Self {
+        let metrics = Some(metrics);
+        Self {
+            metrics,
+            ..Self::new(disk)
+        }
+    }
+
+    fn file<F>(&self, path: &str, file: F) -> IncrementalSyncFile<F> {
+        IncrementalSyncFile {
+            file,
+            unsynced_bytes: 0,
+            path: path.to_owned(),
+            cancel: self.cancel.clone(),
+            metrics: self.metrics.clone(),
+        }
+    }
+}
+
+impl<F> IncrementalSyncFile<F> {
+    /// The file as the disk below knows it.
+    pub(crate) fn into_inner(self) -> F {
+        self.file
+    }
+}
+
+impl<F: DiskFile> IncrementalSyncFile<F> {
+    /// Counts what was written; ends the step when it is large enough.
+    fn on_written(&mut self, bytes: u64) -> Result<(), DiskError> {
+        self.unsynced_bytes += bytes;
+        if self.unsynced_bytes >= STEP_BYTES {
+            if self.cancel.is_set() {
+                return Err(DiskError {
+                    operation: "write",
+                    path: self.path.clone(),
+                    kind: DiskErrorKind::Failed,
+                    message: "the member is shutting down".to_owned(),
+                });
+            }
+            self.sync()?;
+        }
+        Ok(())
+    }
+}
+
+impl<D: Disk> Disk for IncrementalSyncDisk<D> {
+    type File = IncrementalSyncFile<D::File>;
+
+    fn list(&self, directory: &str) -> Result<Vec<String>, DiskError> {
+        self.disk.list(directory)
+    }
+
+    fn make_directory(&mut self, directory: &str) -> Result<(), DiskError> {
+        self.disk.make_directory(directory)
+    }
+
+    fn create(&mut self, path: &str, length: u64) -> Result<Self::File, DiskError> {
+        let file = self.disk.create(path, 0)?;
+        let mut file = self.file(path, file);
+        if let Err(error) = file.truncate(length) {
+            // Not half a file in the way, least of all on a full disk. It matters little if this fails too.
+            let _ = self.disk.remove(path);
+            return Err(error);
+        }
+        Ok(file)
+    }
+
+    fn open(&mut self, path: &str) -> Result<Self::File, DiskError> {
+        let file = self.disk.open(path)?;
+        Ok(self.file(path, file))
+    }
+
+    fn map(&mut self, path: &str) -> Result<Content, DiskError> {
+        self.disk.map(path)
+    }
+
+    fn rename(&mut self, from: &str, to: &str) -> Result<(), DiskError> {
+        self.disk.rename(from, to)
+    }
+
+    fn remove(&mut self, path: &str) -> Result<(), DiskError> {
+        self.disk.remove(path)
+    }
+
+    fn sync_directory(&mut self, directory: &str) -> Result<(), DiskError> {
+        self.disk.sync_directory(directory)
+    }
+}
+
+impl<F: DiskFile> DiskFile for IncrementalSyncFile<F> {
+    fn length(&self) -> u64 {
+        self.file.length()
+    }
+
+    fn read(&self) -> Result<Bytes, DiskError> {
+        self.file.read()
+    }
+
+    fn content(&self) -> Result<Content, DiskError> {
+        self.file.content()
+    }
+
+    fn write_at(&mut self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
+        self.file.write_at(offset, bytes)?;
+        self.on_written(bytes.len() as u64)
+    }
+
+    fn truncate(&mut self, length: u64) -> Result<(), DiskError> {
+        while self.file.length() < length {
+            let step = (length - self.file.length()).min(STEP_BYTES);
+            self.file.truncate(self.file.length() + step)?;
+            self.on_written(step)?;
+        }
+        self.file.truncate(length)
+    }
+
+    fn sync(&mut self) -> Result<(), DiskError> {
+        self.unsynced_bytes = 0;
+        let started = Instant::now();
+        self.file.sync()?;
+        if let Some(metrics) = &self.metrics {
+            metrics.commit.observe(started.elapsed());
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::MmapDisk;
+
+    fn disk() -> (tempfile::TempDir, IncrementalSyncDisk<MmapDisk>) {
+        let directory = tempfile::tempdir().unwrap();
+        let disk = MmapDisk::open(directory.path().join("data")).unwrap();
+        (directory, IncrementalSyncDisk::new(disk))
+    }
+
+    #[test]
+    fn canceled_write_fails_at_the_next_step() {
+        let (_directory, mut disk) = disk();
+        let mut file = disk.create("file", STEP_BYTES).unwrap();
+        disk.cancel.set();
+        let error = file.truncate(100 * STEP_BYTES).unwrap_err();
+        assert_eq!(error.to_string(), "write file: the member is shutting down");
+        assert_eq!(file.length(), 2 * STEP_BYTES);
+    }
+
+    #[test]
+    fn incremental_sync_preserves_contents() {
+        let (_directory, mut disk) = disk();
+        let length = 2 * STEP_BYTES + 17;
+        let mut file = disk.create("file", length).unwrap();
+        assert_eq!(file.length(), length);
+        assert!(file.read().unwrap().iter().all(|byte| *byte == 0));
+        let bytes = vec![7; STEP_BYTES as usize + 1];
+        file.write_at(STEP_BYTES, &bytes).unwrap();
+        file.truncate(2 * STEP_BYTES).unwrap();
+        file.sync().unwrap();
+        let read = disk.open("file").unwrap().into_inner().read().unwrap();
+        assert_eq!(read.len() as u64, 2 * STEP_BYTES);
+        let (zeros, sevens) = read.split_at(STEP_BYTES as usize);
+        assert!(zeros.iter().all(|byte| *byte == 0));
+        assert!(sevens.iter().all(|byte| *byte == 7));
+    }
+}

@@ -1,0 +1,159 @@
+//! Numbers and bytes as people's programs spell them. Go's library for JSON takes more spellings than ours: base64 with line
+//! breaks, as many tools make it; integers such as `1.0` and `"1e3"`. They are written as ours takes them.
+
+use prost_reflect::{Kind, MessageDescriptor};
+use serde_json::Value;
+
+/// No integer of 64 bits has more digits.
+const DIGITS_MAX: usize = 20;
+
+/// Respells the fields of a message.
+pub(super) fn normalize(message: &MessageDescriptor, value: &mut Value) {
+    let Value::Object(fields) = value else {
+        return;
+    };
+    for (name, value) in fields {
+        let field = message
+            .get_field_by_json_name(name)
+            .or_else(|| message.get_field_by_name(name));
+        let Some(field) = field else {
+            continue;
+        };
+        match value {
+            Value::Array(items) => {
+                for item in items {
+                    normalize_value(&field.kind(), item);
+                }
+            }
+            single => normalize_value(&field.kind(), single),
+        }
+    }
+}
+
+fn normalize_value(kind: &Kind, value: &mut Value) {
+    match (kind, &mut *value) {
+        (Kind::Message(message), value) => normalize(message, value),
+        (Kind::Bytes, Value::String(text)) => {
+            if let Some(joined) = strip_line_breaks(text) {
+                *text = joined;
+            }
+        }
+        (Kind::Enum(_), Value::Number(number)) => {
+            if let Some(integer) = normalize_integer(&number.to_string())
+                && let Ok(integer) = integer.parse::<i32>()
+            {
+                *value = integer.into();
+            }
+        }
+        (
+            Kind::Int32
+            | Kind::Int64
+            | Kind::Uint32
+            | Kind::Uint64
+            | Kind::Sint32
+            | Kind::Sint64
+            | Kind::Fixed32
+            | Kind::Fixed64
+            | Kind::Sfixed32
+            | Kind::Sfixed64,
+            Value::String(text),
+        ) => {
+            if let Some(integer) = normalize_integer(text) {
+                *text = integer;
+            }
+        }
+        _ => {}
+    }
+}
+
+/// Base64 without its line breaks. Go takes it as padded if its length with them says so.
+fn strip_line_breaks(text: &str) -> Option<String> {
+    if !text.contains(['\r', '\n']) {
+        return None;
+    }
+    let joined = text.replace(['\r', '\n'], "");
+    let is_padded = text.len().is_multiple_of(4);
+    let is_legal = if is_padded {
+        joined.len().is_multiple_of(4)
+    } else {
+        !joined.contains('=')
+    };
+    is_legal.then_some(joined)
+}
+
+/// The digits of a number in JSON that is an integer and is not written as one.
+fn normalize_integer(text: &str) -> Option<String> {
+    if !text.contains(['.', 'e', 'E']) || text.contains(char::is_whitespace) {
+        return None;
+    }
+    serde_json::from_str::<serde_json::Number>(text).ok()?;
+    let (sign, number) = match text.strip_prefix('-') {
+        Some(number) => ("-", number),
+        None => ("", text),
+    };
+    let (mantissa, exponent) = number.split_once(['e', 'E']).unwrap_or((number, "0"));
+    let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
+    let digits = [whole, fraction.trim_end_matches('0')].concat();
+    let digits = digits.trim_start_matches('0');
+    if digits.is_empty() {
+        return Some("0".to_owned());
+    }
+    // Where the point is, seen from the end of the digits.
+    let fraction = i64::try_from(fraction.trim_end_matches('0').len()).ok()?;
+    let shift = exponent.parse::<i64>().ok()?.checked_sub(fraction)?;
+    let digits = match usize::try_from(shift) {
+        Ok(zeros) if zeros <= DIGITS_MAX => [digits, &"0".repeat(zeros)].concat(),
+        Ok(_) => return None,
+        Err(_) => {
+            let dropped = usize::try_from(shift.unsigned_abs()).ok()?;
+            let (digits, rest) = digits.split_at_checked(digits.len().checked_sub(dropped)?)?;
+            if digits.is_empty() || rest.contains(|digit| digit != '0') {
+                return None;
+            }
+            digits.to_owned()
+        }
+    };
+    Some(format!("{sign}{digits}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn integers_are_parsed_in_every_notation() {
+        for (text, expected) in [
+            ("1e3", Some("1000")),
+            ("1.0", Some("1")),
+            ("150e-1", Some("15")),
+            ("-2.50e1", Some("-25")),
+            ("0.0e5", Some("0")),
+            ("1200e-2", Some("12")),
+            ("9007199254740993.0", Some("9007199254740993")),
+            ("1.5", None),
+            ("15e-1", None),
+            ("1e-1", None),
+            ("1e99", None),
+            ("1e99999999999999999999", None),
+            (" 1e1", None),
+            ("1.", None),
+            ("0x1e", None),
+            ("15", None),
+        ] {
+            assert_eq!(normalize_integer(text).as_deref(), expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn base64_line_breaks_are_accepted_as_in_go() {
+        for (text, expected) in [
+            ("Zm9v\nYmFy", Some("Zm9vYmFy")),
+            ("Zg==\r\n\r\n", Some("Zg==")),
+            ("Zm9vYmE\n", None),
+            ("Zg==\n", None),
+            ("Zm9v", None),
+        ] {
+            assert_eq!(strip_line_breaks(text).as_deref(), expected, "{text:?}");
+        }
+    }
+}

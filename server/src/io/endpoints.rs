@@ -1,0 +1,67 @@
+//! Requests that are not gRPC, by either version of HTTP: pages, and calls in JSON.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::FutureExt as _;
+use tonic::body::Body;
+
+use super::{ClientIdentity, Traffic};
+use crate::event_loop::scheduler;
+use crate::gauges::LocalMember;
+use crate::http::{ListenerKind, gateway, reject_common_name};
+use crate::services::Services;
+
+/// JSON may be longer than the message that it stands for: base64, names, blanks.
+const JSON_OVERHEAD: usize = 4;
+
+pub(super) async fn serve(
+    kind: Traffic,
+    identity: &ClientIdentity,
+    services: &Arc<Services>,
+    request: http::Request<Body>,
+) -> http::Response<Body> {
+    let surface = match kind {
+        Traffic::GrpcAndHttp | Traffic::Http if identity.is_secure => ListenerKind::SecureClient,
+        Traffic::GrpcAndHttp | Traffic::Http => ListenerKind::Client,
+        Traffic::Metrics => ListenerKind::Metrics,
+        Traffic::Grpc => return not_found(),
+    };
+    let event_loop = services.event_loop();
+    let state = event_loop.state();
+    if surface != ListenerKind::Metrics && state.pages.is_gateway_path(request.uri().path()) {
+        if identity.user.is_some() && state.guard.rules.is_enabled() {
+            return reject_common_name().map(Body::new);
+        }
+        let json_bytes_max = JSON_OVERHEAD * state.limits.receive_bytes_max();
+        let services = Arc::clone(services);
+        let services = gateway::Services::new(move |call| services.call(call).map(into_ok));
+        return state
+            .pages
+            .handle_gateway(surface, request, &services, json_bytes_max)
+            .await;
+    }
+    scheduler::wait_for_http_slot(event_loop).await;
+    // The pages look at no body.
+    let request = request.map(drop);
+    let serve = state
+        .pages
+        .handle(surface, &request, &LocalMember(event_loop))
+        .await;
+    serve.map(Body::new)
+}
+
+fn into_ok<T>(result: Result<T, Infallible>) -> T {
+    match result {
+        Ok(serve) => serve,
+        Err(never) => match never {},
+    }
+}
+
+fn not_found() -> http::Response<Body> {
+    let text = Bytes::from_static(b"404 page not found\n");
+    let mut response = http::Response::new(Body::new(http_body_util::Full::new(text)));
+    *response.status_mut() = http::StatusCode::NOT_FOUND;
+    response
+}

@@ -1,0 +1,127 @@
+//! How clients come in: each listener hands its connections to the IO threads, by way of a handshake if they are for TLS.
+
+use quorate_net::rt::{self, ConnectionLimit, JoinSet, Listener};
+use tracing::warn;
+
+use super::listeners::ClientListener;
+#[cfg(not(madsim))]
+use crate::client_security::ClientTls;
+#[cfg(not(madsim))]
+use crate::io::handshakes::{Handshakes, ListenerTls};
+use crate::io::{IoThreadSender, Traffic, assign_with_permit};
+use crate::log::lines;
+use crate::start_error::StartError;
+
+/// Through what clients come in.
+pub(super) struct Acceptors {
+    io_threads: Vec<IoThreadSender>,
+    #[cfg(not(madsim))]
+    secure: Option<(Handshakes, ClientTls)>,
+}
+
+/// Where the connections of one listener go.
+enum Destination {
+    /// To an IO thread, as they come.
+    Plain(Vec<IoThreadSender>),
+    /// To shake hands.
+    #[cfg(not(madsim))]
+    Secure(Handshakes, ListenerTls),
+}
+
+impl Acceptors {
+    /// Doors that lead to these threads.
+    pub(super) fn new(
+        io_threads: Vec<IoThreadSender>,
+        #[cfg(not(madsim))] security: Option<ClientTls>,
+    ) -> std::io::Result<Self> {
+        #[cfg(not(madsim))]
+        let secure = match security {
+            Some(security) => Some((Handshakes::start(io_threads.clone())?, security)),
+            None => None,
+        };
+        Ok(Self {
+            io_threads,
+            #[cfg(not(madsim))]
+            secure,
+        })
+    }
+
+    /// Accepts clients of these listeners from now on.
+    pub(super) fn start_accepting(
+        &self,
+        listeners: Vec<ClientListener>,
+        limit: &ConnectionLimit,
+        acceptors: &mut JoinSet<()>,
+    ) -> Result<(), StartError> {
+        for listener in listeners {
+            let ClientListener {
+                bound,
+                traffic,
+                url,
+                is_plain,
+                is_secure,
+            } = listener;
+            let address = bound.local_address()?;
+            let destination = Destination::Plain(self.io_threads.clone());
+            #[cfg(not(madsim))]
+            let destination = match &self.secure {
+                Some((handshakes, security)) if is_secure => Destination::Secure(
+                    handshakes.clone(),
+                    security.listener_tls(traffic, is_plain),
+                ),
+                _ => destination,
+            };
+            acceptors.spawn(accept_forever(
+                Listener::adopt(bound)?,
+                limit.clone(),
+                traffic,
+                destination,
+            ));
+            let logged_traffic = match traffic {
+                Traffic::GrpcAndHttp => lines::Traffic::GrpcAndHttp,
+                Traffic::Grpc => lines::Traffic::Grpc,
+                Traffic::Http => lines::Traffic::Http,
+                Traffic::Metrics => {
+                    lines::serving_metrics(&url.to_string());
+                    continue;
+                }
+            };
+            if is_plain {
+                lines::serving_clients_insecurely(logged_traffic, &address);
+            }
+            if is_secure {
+                lines::serving_clients_securely(logged_traffic, &address);
+            }
+        }
+        Ok(())
+    }
+}
+
+async fn accept_forever(
+    listener: Listener,
+    limit: ConnectionLimit,
+    traffic: Traffic,
+    destination: Destination,
+) {
+    loop {
+        let (stream, remote, permit) = limit.accept(&listener).await;
+        let stream = match rt::detach(stream) {
+            Ok(stream) => stream,
+            Err(error) => {
+                warn!(remote = %remote, error = %error, "cannot serve a connection");
+                continue;
+            }
+        };
+        match &destination {
+            Destination::Plain(io_threads) => {
+                assign_with_permit(io_threads, stream, remote, traffic, permit).await
+            }
+            #[cfg(not(madsim))]
+            Destination::Secure(handshakes, tls_config) => {
+                handshakes
+                    .begin_with_permit(stream, remote, traffic, tls_config.clone(), Some(permit))
+                    .await;
+            }
+        }
+    }
+}

@@ -1,0 +1,191 @@
+//! What is counted of every call.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use http::{HeaderMap, Request, Response};
+use http_body::{Frame, SizeHint};
+use quorate_net::grpc::metadata;
+use tonic::body::Body;
+use tonic::{Code, Status};
+
+use crate::log::lines;
+use crate::metrics::Metrics;
+use crate::rpc::{MethodType, Rpc};
+use crate::spans::{CallSpan, CallTracer};
+
+/// One call that began.
+pub(super) struct CallTracker {
+    /// If it is one that is counted, with its place among those.
+    method: Option<(Rpc, usize)>,
+    start: Instant,
+    /// If it is traced; far away, since calls are moved.
+    span: Option<Box<CallSpan>>,
+}
+
+impl CallTracker {
+    /// Counts the beginning of a call, and begins its span if there are any.
+    pub(super) fn begin(
+        metrics: &Metrics,
+        spans: Option<&CallTracer>,
+        rpc: Option<Rpc>,
+        path: &str,
+        headers: &HeaderMap,
+    ) -> Self {
+        let method = rpc.and_then(|rpc| Some((rpc, rpc.metrics_index()?)));
+        if let Some((rpc, index)) = method {
+            let thread = metrics.thread();
+            let counters = thread.method(index);
+            counters.started.increment();
+            let kind = match rpc.method_type() {
+                MethodType::Unary => {
+                    counters.received.increment();
+                    "unary"
+                }
+                MethodType::ServerStream | MethodType::BidiStream => "stream",
+            };
+            let version = metadata::find(headers, "client-api-version");
+            thread.client_request(version.and_then(|version| version.to_str().ok()), kind);
+        }
+        Self {
+            method,
+            start: Instant::now(),
+            span: spans.and_then(|spans| spans.begin(path, headers)),
+        }
+    }
+
+    /// Whether it has a span.
+    pub(super) fn is_traced(&self) -> bool {
+        self.span.is_some()
+    }
+
+    /// Tells the service where the spans of what it does belong, if the call is traced.
+    pub(super) fn attach_trace<B>(&self, request: &mut Request<B>) {
+        if let Some(span) = &self.span {
+            request.extensions_mut().insert(span.inside());
+        }
+    }
+
+    /// Counts the end of a call; that of a stream which has only begun is counted when it is over. A unary call that
+    /// took longer than `slow` is logged.
+    pub(super) fn end(
+        &mut self,
+        metrics: &Arc<Metrics>,
+        slow_threshold: Duration,
+        response: &mut Response<Body>,
+    ) {
+        let early_code = grpc_status(response.headers());
+        let is_known_unary = self
+            .method
+            .is_some_and(|(rpc, _)| rpc.method_type() == MethodType::Unary);
+        let is_tracked = self.method.is_some() || self.span.is_some();
+        if is_tracked && !is_known_unary && early_code.is_none() {
+            let guard = StreamEndGuard {
+                metrics: Arc::clone(metrics),
+                method: self.method.map(|(_, index)| index),
+                start: self.start,
+                code: None,
+                span: self.span.take(),
+            };
+            let body = std::mem::take(response.body_mut());
+            *response.body_mut() = Body::new(TrackedBody { body, guard });
+            return;
+        }
+        self.end_with(metrics, slow_threshold, early_code.unwrap_or(0));
+    }
+
+    /// The same of a call that is over, with this code.
+    pub(super) fn end_with(&mut self, metrics: &Metrics, slow_threshold: Duration, code: i32) {
+        if let Some(span) = self.span.take() {
+            span.end(code);
+        }
+        let Some((rpc, index)) = self.method else {
+            return;
+        };
+        let thread = metrics.thread();
+        let counters = thread.method(index);
+        let took = self.start.elapsed();
+        counters.end(code, took);
+        if rpc.method_type() == MethodType::Unary && took > slow_threshold {
+            lines::slow_unary(&rpc.path(), took, code);
+        }
+        if code == 0 {
+            counters.sent.increment();
+        }
+        if let Some(request_type) = rpc.request_type() {
+            thread.request_done(request_type, code == 0, took);
+        }
+        if rpc == Rpc::Range {
+            thread.ranges.increment();
+            thread.range_done(code == 0, took);
+        }
+    }
+}
+
+fn grpc_status(headers: &HeaderMap) -> Option<i32> {
+    let code = metadata::find(headers, "grpc-status")?;
+    code.to_str().ok()?.parse().ok()
+}
+
+/// A stream of answers whose end is counted.
+struct TrackedBody {
+    body: Body,
+    guard: StreamEndGuard,
+}
+
+/// Counts when it is dropped: a stream that its client leaves has no other end.
+struct StreamEndGuard {
+    metrics: Arc<Metrics>,
+    /// If it is one that is counted.
+    method: Option<usize>,
+    start: Instant,
+    /// How it ended; none as long as it goes on.
+    code: Option<i32>,
+    span: Option<Box<CallSpan>>,
+}
+
+impl Drop for StreamEndGuard {
+    fn drop(&mut self) {
+        let code = self.code.unwrap_or(Code::Cancelled as i32);
+        if let Some(index) = self.method {
+            let thread = self.metrics.thread();
+            thread.method(index).end(code, self.start.elapsed());
+        }
+        if let Some(span) = self.span.take() {
+            span.end(code);
+        }
+    }
+}
+
+impl http_body::Body for TrackedBody {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let polled = Pin::new(&mut self.body).poll_frame(context);
+        match &polled {
+            Poll::Ready(Some(Ok(frame))) => {
+                if let Some(trailers) = frame.trailers_ref() {
+                    self.guard.code = grpc_status(trailers);
+                }
+            }
+            Poll::Ready(Some(Err(error))) => self.guard.code = Some(error.code() as i32),
+            Poll::Ready(None) | Poll::Pending => {}
+        }
+        polled
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}

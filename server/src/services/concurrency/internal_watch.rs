@@ -1,0 +1,94 @@
+//! A watch that the member itself keeps, on the hub of this event loop.
+
+use std::future::poll_fn;
+use std::task::Poll;
+
+use bytes::Bytes;
+use quorate_core::watch::StreamId;
+use quorate_proto::etcdserverpb as pb;
+use quorate_proto::etcdserverpb::watch_request::RequestUnion;
+use quorate_proto::mvccpb::event::EventType;
+
+use crate::event_loop::EventLoop;
+
+/// A stream with one watch; dropping it ends both.
+pub(super) struct InternalWatch {
+    event_loop: EventLoop,
+    id: StreamId,
+}
+
+impl InternalWatch {
+    /// Watches a key from a revision on.
+    pub(super) fn key(event_loop: &EventLoop, key: Bytes, start_revision: i64) -> Self {
+        Self::range(event_loop, key, Bytes::new(), start_revision)
+    }
+
+    /// Watches a range of keys from a revision on.
+    pub(super) fn range(
+        event_loop: &EventLoop,
+        key: Bytes,
+        range_end: Bytes,
+        start_revision: i64,
+    ) -> Self {
+        let create = pb::WatchCreateRequest {
+            key,
+            range_end,
+            start_revision,
+            ..Default::default()
+        };
+        let request = pb::WatchRequest {
+            request_union: Some(RequestUnion::CreateRequest(create)),
+        };
+        let id = event_loop.watches(|watches| {
+            let id = watches.open();
+            watches.handle(id, request);
+            id
+        });
+        Self {
+            event_loop: event_loop.clone(),
+            id,
+        }
+    }
+
+    /// The next response that has events; none when the watch has ended, since what it wants was compacted.
+    pub(super) async fn next_events(&mut self) -> Option<pb::WatchResponse> {
+        loop {
+            let mut response = self.next().await;
+            if response.canceled {
+                return None;
+            }
+            if !response.events.is_empty() {
+                let revision = response.header.as_ref().map_or(0, |header| header.revision);
+                let filled = self.event_loop.state().header_without_revision();
+                response.header = Some(pb::ResponseHeader { revision, ..filled });
+                return Some(response);
+            }
+        }
+    }
+
+    /// Waits until a key of this watch is deleted, or until it cannot be known any more whether one was.
+    pub(super) async fn wait_for_delete(mut self) {
+        while let Some(response) = self.next_events().await {
+            let mut events = response.events.iter();
+            if events.any(|event| event.r#type() == EventType::Delete) {
+                return;
+            }
+        }
+    }
+
+    async fn next(&mut self) -> pb::WatchResponse {
+        poll_fn(|context| {
+            let next = self
+                .event_loop
+                .watches(|watches| watches.next(self.id, context.waker()));
+            next.map_or(Poll::Pending, Poll::Ready)
+        })
+        .await
+    }
+}
+
+impl Drop for InternalWatch {
+    fn drop(&mut self) {
+        self.event_loop.watches(|watches| watches.close(self.id));
+    }
+}

@@ -1,0 +1,141 @@
+//! What earlier releases stored opens whole.
+//!
+//! `tests/data/release-1` is the data directory of a member of the first release (format version 1: etcd 3.7's own
+//! files) that was killed: a checkpoint, and a log that goes on behind it. The numbers below are what that member
+//! answered just before.
+
+use std::io::Read as _;
+use std::path::Path;
+
+use bytes::Bytes;
+use quorate_net::grpc::etcdserverpb::auth_client::AuthClient;
+use quorate_proto::etcdserverpb as pb;
+
+use crate::auth::{login, with_token};
+use crate::support::Member;
+
+const FILES: [(&str, &[u8]); 3] = [
+    ("snap/db", include_bytes!("../data/release-1/db.gz")),
+    (
+        "snap/0000000000000002-000000000000001b.snap",
+        include_bytes!("../data/release-1/0000000000000002-000000000000001b.snap.gz"),
+    ),
+    (
+        "wal/0000000000000000-0000000000000000.wal",
+        include_bytes!("../data/release-1/0000000000000000-0000000000000000.wal.gz"),
+    ),
+];
+
+const LEASE: i64 = 0x13b0_a296_ca26_0c4b;
+
+fn unpack(data_dir: &Path) {
+    for (name, compressed) in FILES {
+        let path = data_dir.join("member").join(name);
+        std::fs::create_dir_all(path.parent().expect("it is in a directory"))
+            .expect("it can be made");
+        let mut content = Vec::new();
+        flate2::read::GzDecoder::new(compressed)
+            .read_to_end(&mut content)
+            .expect("it is whole");
+        std::fs::write(path, content).expect("there is room");
+    }
+}
+
+async fn range(
+    member: &Member,
+    token: &str,
+    request: pb::RangeRequest,
+) -> Vec<(String, String, i64)> {
+    let response = member.kv().await.range(with_token(token, request)).await;
+    let text = |bytes: &Bytes| String::from_utf8(bytes.to_vec()).expect("it is text");
+    let kvs = response.expect("root may read all").into_inner().kvs;
+    kvs.iter()
+        .map(|kv| (text(&kv.key), text(&kv.value), kv.lease))
+        .collect()
+}
+
+fn row(key: &str, value: &str, lease: i64) -> (String, String, i64) {
+    (key.to_owned(), value.to_owned(), lease)
+}
+
+#[tokio::test]
+async fn data_directory_of_the_first_release_loads_completely() {
+    let mut member = Member::cluster(1).remove(0);
+    unpack(&member.data_dir());
+    member.start();
+    for _ in 0..2 {
+        let root = login(&member, "root", "secret")
+            .await
+            .expect("root is known");
+
+        let all = pb::RangeRequest {
+            key: Bytes::from_static(b"\0"),
+            range_end: Bytes::from_static(b"\0"),
+            ..pb::RangeRequest::default()
+        };
+        let expected = [
+            row("binary", "café \u{1}", 0),
+            row("fruit/apple", "v5", 0),
+            row("fruit/fig", "late", 0),
+            row("leased/one", "1", LEASE),
+            row("leased/two", "2", LEASE),
+        ];
+        assert_eq!(range(&member, &root, all.clone()).await, expected);
+        let earlier = pb::RangeRequest { revision: 5, ..all };
+        assert_eq!(
+            range(&member, &root, earlier).await,
+            [row("fruit/apple", "v4", 0)]
+        );
+
+        let hash = pb::HashKvRequest { revision: 15 };
+        let hash = member
+            .maintenance()
+            .await
+            .hash_kv(with_token(&root, hash))
+            .await;
+        let hash = hash.expect("root may ask").into_inner();
+        assert_eq!((hash.hash, hash.compact_revision), (2_875_662_828, 5));
+
+        let lease = pb::LeaseTimeToLiveRequest {
+            id: LEASE,
+            keys: true,
+        };
+        let lease = member
+            .lease()
+            .await
+            .lease_time_to_live(with_token(&root, lease))
+            .await;
+        let lease = lease.expect("it lives").into_inner();
+        assert_eq!((lease.granted_ttl, lease.keys.len()), (1_000_000_000, 2));
+
+        let mut auth = AuthClient::new(member.channel().await);
+        let users = auth
+            .user_list(with_token(&root, pb::AuthUserListRequest {}))
+            .await;
+        assert_eq!(
+            users.expect("root may ask").into_inner().users,
+            ["ada", "root"]
+        );
+        let role = pb::AuthRoleGetRequest {
+            role: "gardener".into(),
+        };
+        let role = auth
+            .role_get(with_token(&root, role))
+            .await
+            .expect("it is there");
+        let [permission] = &role.get_ref().perm[..] else {
+            panic!("one was granted: {role:?}");
+        };
+        assert_eq!(
+            (&permission.key[..], &permission.range_end[..]),
+            (&b"fruit/"[..], &b"fruit0"[..])
+        );
+        login(&member, "ada", "lovelace")
+            .await
+            .expect("her password is kept");
+
+        // What this release writes of it is as whole.
+        assert!(member.terminate().success());
+        member.start();
+    }
+}

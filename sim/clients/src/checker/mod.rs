@@ -1,0 +1,381 @@
+//! Judges a run when it has ended: the committed log is known by then, and everything that clients saw must follow
+//! from it.
+//!
+//! ```text
+//!   write    its entry is in the log once, with the answer that was given, after all that was answered before it came
+//!   read     the model's answer at the revision of its header, not older than anything answered before it came
+//!   watch    the history, each event once, in order, without gaps (the checker of quorate-sim)
+//!   lease    not ended by expiry before its last renewal and its TTL have passed; its keys went with it
+//!   lock     at the revision at which a client came in its own key was the first (the checker of quorate-sim)
+//! ```
+//!
+//! The log is what members have appended, up to what all have applied: `ledger` of quorate-sim gives each entry its
+//! result by the model. Nothing a client was told may be missing from it, however often processes or power went.
+
+use std::collections::BTreeMap;
+
+use prost::Message as _;
+use quorate_core::boundary::Response;
+use quorate_proto::etcdserverpb as pb;
+use quorate_proto::raftpb::{Entry, EntryType};
+use quorate_sim::check::ledger::{Committed, Ledger};
+use quorate_sim::check::linearizability::{self, Read};
+use quorate_sim::check::lock::{LockAcquisition, Locks};
+use quorate_sim::check::watch::{WatchChecker, WatchOutcome};
+use quorate_sim::check::{Facts, Violation};
+use quorate_sim::model::Model;
+
+pub use crate::compat::checker::*;
+use crate::history::{Call, CallResponse, History, Outcome, Request, WatchHistory};
+
+/// Starts the violation for an event that a watch has not received. Callers retry on it, because
+/// the event may still be in flight.
+pub(crate) const MISSED_EVENT: &str = "a watch missed an event";
+
+/// Facts that are compared here only, by property.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct CheckCounts(pub BTreeMap<&'static str, u64>);
+
+impl CheckCounts {
+    fn expect(
+        &mut self,
+        property: &'static str,
+        holds: bool,
+        detail: impl FnOnce() -> String,
+    ) -> Result<(), Violation> {
+        *self.0.entry(property).or_default() += 1;
+        if holds {
+            Ok(())
+        } else {
+            Err(Violation::new(property, detail()))
+        }
+    }
+}
+
+/// What a run is judged by.
+pub struct LogChecker {
+    /// The committed log.
+    pub ledger: Ledger,
+    /// When each entry was appended, or had been at the latest; nothing if that is not known.
+    appended_by_ns: Vec<Option<u64>>,
+    /// Entries by what was asked: requests are told apart by their values.
+    by_request: BTreeMap<Vec<u8>, Vec<u64>>,
+    /// Facts of the checkers of quorate-sim.
+    pub facts: Facts,
+    /// The call that shows what is wrong, by its place in the history.
+    pub blamed: Option<usize>,
+    /// Facts of the checkers here.
+    pub own: CheckCounts,
+}
+
+impl LogChecker {
+    /// Lets the model apply the log. `appended` knows when an entry had been appended at the latest.
+    pub fn new(
+        entries: Vec<Entry>,
+        appended_by: impl Fn(&Committed) -> Option<u64>,
+        ttl_min: i64,
+    ) -> Self {
+        let mut ledger = Ledger::new(Model::new(ttl_min));
+        let mut by_request: BTreeMap<Vec<u8>, Vec<u64>> = BTreeMap::new();
+        let mut times = Vec::new();
+        for entry in entries {
+            if entry.kind() == Ok(EntryType::EntryNormal)
+                && let Ok(mut request) = pb::InternalRaftRequest::decode(entry.payload())
+            {
+                (request.header, request.id) = (None, 0);
+                let key = request.encode_to_vec();
+                by_request.entry(key).or_default().push(entry.index);
+            }
+            ledger.push(entry);
+            times.push(ledger.get(ledger.last()).and_then(&appended_by));
+        }
+        Self {
+            ledger,
+            appended_by_ns: times,
+            by_request,
+            facts: Facts::new(),
+            own: CheckCounts::default(),
+            blamed: None,
+        }
+    }
+
+    /// Judges everything that clients saw.
+    pub fn check(&mut self, history: &History) -> Result<(), Violation> {
+        self.check_calls(&history.calls)?;
+        for watch_history in &history.watches {
+            self.check_watch(watch_history)?;
+        }
+        self.check_leases(&history.calls)?;
+        self.check_locks(&history.calls)
+    }
+
+    /// The indexes of the entries that carry a request.
+    pub fn entries_of(&self, request: &Request) -> &[u64] {
+        let Some(entry) = request.proposal() else {
+            return &[];
+        };
+        let found = self.by_request.get(&entry.encode_to_vec());
+        found.map_or(&[], Vec::as_slice)
+    }
+
+    fn check_calls(&mut self, calls: &[Call]) -> Result<(), Violation> {
+        // What was known to be done by when: calls come in the order of their ends.
+        let mut completed: Vec<(u64, u64, i64)> = Vec::new();
+        let (mut index_max, mut revision_max) = (0, 0);
+        for (position, call) in calls.iter().enumerate() {
+            let before = completed.partition_point(|(returned, _, _)| *returned < call.invoked);
+            let (floor_index, floor_revision) = match before.checked_sub(1) {
+                Some(position) => (completed[position].1, completed[position].2),
+                None => (0, 0),
+            };
+            self.blamed = Some(position);
+            let entry_index = self.check_call(call, floor_index, floor_revision)?;
+            self.blamed = None;
+            if let Some(index) = entry_index {
+                index_max = index_max.max(index);
+            }
+            if let Outcome::Answered(response) = &call.outcome
+                && !is_serializable(&call.request)
+            {
+                revision_max = revision_max.max(response.revision());
+            }
+            completed.push((call.returned, index_max, revision_max));
+        }
+        Ok(())
+    }
+
+    /// Judges a call; gives its entry's index if it is known to have one.
+    fn check_call(
+        &mut self,
+        call: &Call,
+        floor_index: u64,
+        floor_revision: i64,
+    ) -> Result<Option<u64>, Violation> {
+        let entries = self.entries_of(&call.request).to_vec();
+        let is_unique = matches!(call.request, Request::Put(_) | Request::Txn(_));
+        if is_unique {
+            self.own.expect("write.once", entries.len() <= 1, || {
+                format!("one request was committed more than once, at Raft indexes {entries:?}: {call:?}")
+            })?;
+        }
+        match &call.outcome {
+            Outcome::NotSent if is_unique => {
+                self.own.expect("write.not-sent", entries.is_empty(), || {
+                    format!("a request that was reported as not sent is in the Raft log at indexes {entries:?}: \
+                         {call:?}")
+                })?;
+                Ok(None)
+            }
+            Outcome::Answered(CallResponse::Range(response)) => {
+                self.check_read(call, response, floor_revision)?;
+                Ok(None)
+            }
+            Outcome::Answered(
+                CallResponse::KeepAlive(_) | CallResponse::Lock(_) | CallResponse::Unlock(_),
+            ) => Ok(None),
+            Outcome::Answered(call_response) => self
+                .check_write(call, call_response, &entries, floor_index)
+                .map(Some),
+            _ => Ok(None),
+        }
+    }
+
+    fn check_write(
+        &mut self,
+        call: &Call,
+        response: &CallResponse,
+        entries: &[u64],
+        floor_index: u64,
+    ) -> Result<u64, Violation> {
+        let received = normalize(response);
+        let ledger = &self.ledger;
+        let explains_response = |index: &&u64| {
+            let committed = ledger.get(**index).expect("an index of the ledger");
+            let applied = committed.applied.as_ref().map(|(_, applied)| applied);
+            **index > floor_index
+                && applied.is_some_and(|applied| {
+                    let applied = applied.as_ref();
+                    applied.is_ok_and(|applied| matches_applied(&received, applied))
+                })
+        };
+        let found = entries.iter().find(explains_response).copied();
+        self.facts.expect("durable.ack", !entries.is_empty(), || {
+            format!("an acknowledged write is missing from the Raft log: {call:?}")
+        })?;
+        self.facts
+            .expect("linearizable.write", found.is_some(), || {
+                let expected: Vec<_> = entries
+                    .iter()
+                    .map(|index| ledger.get(*index).map(|entry| &entry.applied))
+                    .collect();
+                format!("no Raft log entry after index {floor_index} explains the response to a write: {call:?} \
+                     is at indexes {entries:?}, with the results {expected:?}")
+            })?;
+        Ok(found.unwrap_or_default())
+    }
+
+    fn check_read(
+        &mut self,
+        call: &Call,
+        response: &pb::RangeResponse,
+        floor_revision: i64,
+    ) -> Result<(), Violation> {
+        let Request::Range(request) = &call.request else {
+            let detail =
+                format!("a request that is not a range read received a range response: {call:?}");
+            return Err(Violation::new("contract.answer", detail));
+        };
+        let revision = response.header.as_ref().map_or(0, |header| header.revision);
+        let mut normalized = response.clone();
+        normalized.header = normalized.header.map(|header| only_revision(&header));
+        let read = Read {
+            request,
+            result: &Ok(normalized),
+            revision,
+            // Whether it was compacted when it was read is not known; that it was answered says that it was not.
+            compacted: -1,
+        };
+        let (property, floor) = if request.serializable {
+            ("serializable.read", 0)
+        } else {
+            ("linearizable.read", floor_revision)
+        };
+        linearizability::on_read(&mut self.facts, property, &self.ledger, &read, floor)
+    }
+
+    fn check_watch(&mut self, watch_history: &WatchHistory) -> Result<(), Violation> {
+        let mut follow = WatchChecker {
+            key: watch_history.request.key.clone(),
+            range_end: watch_history.request.range_end.clone(),
+            prev_kv: watch_history.request.prev_kv,
+            no_delete: false,
+            next: watch_history.request.start_revision,
+        };
+        for (_, response) in &watch_history.responses {
+            match follow.on_response(&mut self.facts, &self.ledger, response)? {
+                WatchOutcome::Going => {}
+                WatchOutcome::Compacted(revision) => follow.next = revision,
+                WatchOutcome::Cancelled => {
+                    let detail = format!(
+                        "a watch was canceled unexpectedly: {:?} received {response:?}",
+                        watch_history.request
+                    );
+                    return Err(Violation::new("watch.delivery", detail));
+                }
+            }
+        }
+        let missed = follow.outstanding(&self.ledger).next().cloned();
+        self.facts.expect("watch.delivery", missed.is_none(), || {
+            format!(
+                "{MISSED_EVENT}: {:?} never received {missed:?}",
+                watch_history.request
+            )
+        })
+    }
+
+    /// A client that was let in had its key, and was alone.
+    fn check_locks(&mut self, calls: &[Call]) -> Result<(), Violation> {
+        let mut locks = Locks::default();
+        for call in calls {
+            let (Request::Lock(request), Outcome::Answered(CallResponse::Lock(response))) =
+                (&call.request, &call.outcome)
+            else {
+                continue;
+            };
+            let revision = response.header.as_ref().map_or(0, |header| header.revision);
+            let lock_key = self.ledger.model().get(&response.key, revision);
+            let entered = LockAcquisition {
+                kind: "lock",
+                prefix: [&request.name, &b"/"[..]].concat().into(),
+                key: response.key.clone(),
+                created: lock_key.map_or(0, |lock_key| lock_key.create_revision),
+                revision,
+            };
+            locks.on_acquired(&mut self.facts, &self.ledger, call.client, &entered)?;
+        }
+        Ok(())
+    }
+
+    /// A lease that ended by expiry was appended for it no earlier than its TTL after its last renewal began.
+    fn check_leases(&mut self, calls: &[Call]) -> Result<(), Violation> {
+        for grant in calls {
+            let (Request::Grant(request), Outcome::Answered(CallResponse::Grant(granted))) =
+                (&grant.request, &grant.outcome)
+            else {
+                continue;
+            };
+            let revoke = pb::LeaseRevokeRequest { id: request.id };
+            let revoked = Request::Revoke(revoke);
+            // A client that ended it itself may do so at any time.
+            if calls.iter().any(|call| call.request == revoked) {
+                continue;
+            }
+            let Some(index) = self.entries_of(&revoked).first().copied() else {
+                continue;
+            };
+            let Some(revoked_ns) = self.appended_by_ns[index as usize - 1] else {
+                continue;
+            };
+            let renewals = calls.iter().filter(|call| {
+                call.request == Request::KeepAlive(request.id)
+                    && matches!(call.outcome, Outcome::Answered(CallResponse::KeepAlive(ttl)) if ttl > 0)
+                    && call.returned < revoked_ns
+            });
+            let last = renewals.map(|call| call.invoked).max();
+            let last = last.unwrap_or_default().max(grant.invoked);
+            let expiry_ns = last + u64::try_from(granted.ttl).unwrap_or_default() * 1_000_000_000;
+            self.own.expect("lease.not-early", revoked_ns >= expiry_ns, || {
+                format!(
+                    "lease {} was revoked by entry {index} at {revoked_ns} ns, but its TTL of {} s lasts until {expiry_ns} ns",
+                    request.id, granted.ttl
+                )
+            })?;
+        }
+        Ok(())
+    }
+}
+
+/// Whether a client may be told this of what an entry came to. A compaction's header names the revision at which it was
+/// answered: etcd looks when the work is done.
+fn matches_applied(received: &Response, applied: &Response) -> bool {
+    let revision = |it: &pb::CompactionResponse| it.header.as_ref().map(|it| it.revision);
+    match (received, applied) {
+        (Response::Compact(received), Response::Compact(applied)) => {
+            revision(received) >= revision(applied)
+        }
+        _ => received == applied,
+    }
+}
+
+fn is_serializable(request: &Request) -> bool {
+    matches!(request, Request::Range(range) if range.serializable)
+}
+
+fn only_revision(header: &pb::ResponseHeader) -> pb::ResponseHeader {
+    pb::ResponseHeader {
+        revision: header.revision,
+        ..pb::ResponseHeader::default()
+    }
+}
+
+/// The answer as the model gives it: a header knows only its revision.
+fn normalize(call_response: &CallResponse) -> Response {
+    let mut call_response = call_response.clone();
+    let header = match &mut call_response {
+        CallResponse::Put(response) => &mut response.header,
+        CallResponse::Delete(response) => &mut response.header,
+        CallResponse::Txn(response) => &mut response.header,
+        CallResponse::Range(response) => &mut response.header,
+        CallResponse::Compact(response) => &mut response.header,
+        CallResponse::Grant(response) => &mut response.header,
+        CallResponse::Revoke(response) => &mut response.header,
+        CallResponse::KeepAlive(_) | CallResponse::Lock(_) | CallResponse::Unlock(_) => &mut None,
+    };
+    *header = header.as_ref().map(only_revision);
+    call_response
+        .into_applied_response()
+        .unwrap_or(Response::Done)
+}
+
+#[cfg(test)]
+mod tests;

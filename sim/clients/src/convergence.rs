@@ -1,0 +1,209 @@
+//! The end of a run: all is healed, clients have ended, and members must come to rest and be equal.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_net::client::{Client, ClientError};
+use quorate_proto::etcdserverpb as pb;
+use quorate_sim::check::Violation;
+use quorate_sim::check::linearizability::{self, Read};
+use tokio::time::{Instant, sleep};
+
+use crate::checker::{LogChecker, MISSED_EVENT};
+pub use crate::compat::convergence::*;
+use crate::recorder::HistoryRecorder;
+
+/// How long members may take.
+#[derive(Clone, Copy, Debug)]
+pub struct ConvergenceTimeouts {
+    /// When everything must be as it should be.
+    pub deadline: Instant,
+    /// Between two looks at what has not settled yet.
+    pub look: Duration,
+    /// For so long nothing may have changed.
+    pub rest: Duration,
+}
+
+/// A member, with a client of it alone.
+#[derive(Debug)]
+pub struct MemberClient {
+    /// What people call it.
+    pub name: String,
+    /// The client.
+    pub client: Client,
+}
+
+impl ConvergenceTimeouts {
+    /// A violation if it has ended.
+    pub fn check(&self, describe: impl FnOnce() -> String) -> Result<(), Violation> {
+        if Instant::now() < self.deadline {
+            return Ok(());
+        }
+        Err(Violation::new("converge.live", describe()))
+    }
+}
+
+/// Waits until every member takes a write, then until all have applied the same and no lease is left. Gives the index.
+pub async fn wait_for_convergence(
+    members: &[MemberClient],
+    timeouts: &ConvergenceTimeouts,
+) -> Result<u64, Violation> {
+    for MemberClient { name, client } in members {
+        loop {
+            let put = pb::PutRequest {
+                key: Bytes::from_static(b"settled"),
+                value: Bytes::from(name.clone()),
+                ..pb::PutRequest::default()
+            };
+            match client.put(put).await {
+                Ok(_) => break,
+                Err(error) => {
+                    timeouts.check(|| {
+                        format!(
+                            "{name} still does not accept writes after all faults healed: {error}"
+                        )
+                    })?;
+                    sleep(timeouts.look).await;
+                }
+            }
+        }
+    }
+    let mut previous = Vec::new();
+    loop {
+        let mut progress = Vec::new();
+        for MemberClient { client, .. } in members {
+            if let (Ok(status), Ok(leases)) = (client.status().await, client.lease_leases().await) {
+                let leases = leases.leases.len();
+                progress.push((status.raft_index, status.raft_applied_index, leases));
+            }
+        }
+        let first = progress.first().copied();
+        let is_converged = |member: &(u64, u64, usize)| {
+            Some(*member) == first && member.0 == member.1 && member.2 == 0
+        };
+        let all_equal = progress.len() == members.len() && progress.iter().all(is_converged);
+        // Twice the same, with all calls at an end in between.
+        if all_equal && previous == progress {
+            return Ok(first.map_or(0, |(_, applied, _)| applied));
+        }
+        timeouts.check(|| {
+            let states = progress.iter().map(|(committed, applied, leases)| {
+                format!("committed {committed}, applied {applied}, {leases} leases")
+            });
+            format!(
+                "the members did not converge on one applied index with no leases left; \
+                 {} of {} responded: {}",
+                progress.len(),
+                members.len(),
+                states.collect::<Vec<_>>().join("; ")
+            )
+        })?;
+        previous = progress;
+        sleep(timeouts.rest).await;
+    }
+}
+
+/// The last index that any member has committed.
+pub async fn max_commit_index(members: &[MemberClient]) -> u64 {
+    let mut newest = 0;
+    for MemberClient { client, .. } in members {
+        let index = client.status().await.map_or(0, |status| status.raft_index);
+        newest = newest.max(index);
+    }
+    newest
+}
+
+/// Judges what members hold at the end and what clients saw.
+pub async fn check_final_state(
+    checker: &mut LogChecker,
+    members: &[MemberClient],
+    recorder: &HistoryRecorder,
+    timeouts: &ConvergenceTimeouts,
+) -> Result<(), Violation> {
+    let newest = checker.ledger.model().revision();
+    for MemberClient { name, client } in members {
+        let unavailable =
+            |error: ClientError| Violation::new("converge.live", format!("{name}: {error}"));
+        let everything = pb::RangeRequest {
+            key: Bytes::from_static(b"\0"),
+            range_end: Bytes::from_static(b"\0"),
+            serializable: true,
+            ..pb::RangeRequest::default()
+        };
+        let mut response = client
+            .range(everything.clone())
+            .await
+            .map_err(unavailable)?;
+        let header = response.header.take().unwrap_or_default();
+        response.header = Some(pb::ResponseHeader {
+            revision: header.revision,
+            ..pb::ResponseHeader::default()
+        });
+        let read = Read {
+            request: &everything,
+            result: &Ok(response),
+            revision: header.revision,
+            compacted: -1,
+        };
+        let facts = &mut checker.facts;
+        linearizability::on_read(facts, "converge.equal", &checker.ledger, &read, newest)?;
+        let leases = client.lease_leases().await.map_err(unavailable)?;
+        let mut listed: Vec<_> = leases.leases.iter().map(|lease| lease.id).collect();
+        listed.sort_unstable();
+        let expected: Vec<_> = checker.ledger.model().leases().collect();
+        checker
+            .facts
+            .expect("converge.equal", listed == expected, || {
+                format!("{name} lists the leases {listed:?}, but the Raft log implies {expected:?}")
+            })?;
+    }
+    compare_hashes(checker, members, timeouts).await?;
+    loop {
+        let history = recorder.history().clone();
+        match checker.check(&history) {
+            // A watcher may need a moment to connect again.
+            Err(violation)
+                if violation.property == "watch.delivery"
+                    && violation.detail.starts_with(MISSED_EVENT)
+                    && Instant::now() < timeouts.deadline =>
+            {
+                sleep(timeouts.look * 10).await;
+            }
+            result => return result,
+        }
+    }
+}
+
+/// `HashKV` of all members must be the same, once all have done a compaction's work.
+async fn compare_hashes(
+    checker: &mut LogChecker,
+    members: &[MemberClient],
+    timeouts: &ConvergenceTimeouts,
+) -> Result<(), Violation> {
+    loop {
+        let mut hashes = Vec::new();
+        for MemberClient { name, client } in members {
+            let hash = client.hash_kv(0).await;
+            let hash =
+                hash.map_err(|error| Violation::new("converge.live", format!("{name}: {error}")))?;
+            hashes.push((hash.hash, hash.compact_revision, hash.hash_revision));
+        }
+        let all_equal = hashes.iter().all(|hash| *hash == hashes[0]);
+        let are_comparable = hashes.iter().all(|hash| hash.1 == hashes[0].1);
+        if are_comparable || Instant::now() >= timeouts.deadline {
+            return checker.facts.expect("converge.equal", all_equal, || {
+                let hashes: Vec<_> = members
+                    .iter()
+                    .zip(&hashes)
+                    .map(|(MemberClient { name, .. }, (hash, compacted, revision))| {
+                        format!(
+                            "{name} has {hash:08x} at revision {revision}, compacted at {compacted}"
+                        )
+                    })
+                    .collect();
+                format!("HashKV differs between members: {}", hashes.join("; "))
+            });
+        }
+        sleep(timeouts.look).await;
+    }
+}

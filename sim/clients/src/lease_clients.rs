@@ -1,0 +1,190 @@
+//! Clients with leases: tenants put keys on theirs and keep them alive for a while; holders hold a lock by theirs.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_net::client::{Client, ClientError};
+use quorate_proto::etcdserverpb as pb;
+use quorate_proto::v3lockpb::{LockRequest, UnlockRequest};
+use quorate_sim::load::SessionWork;
+use quorate_sim::random::Stream;
+use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
+
+pub use crate::compat::lease_clients::*;
+use crate::history::{CallResponse, Outcome, Request};
+use crate::kv_clients::RETRY_DELAY;
+use crate::recorder::HistoryRecorder;
+use crate::workload::ClientWorkload;
+
+/// The lock that all holders want.
+const LOCK: &[u8] = b"lock";
+
+struct LeaseClient<'w> {
+    recorder: &'w HistoryRecorder,
+    number: u64,
+    stream: Stream,
+    client: Client,
+    leases: i64,
+}
+
+impl<'w> LeaseClient<'w> {
+    fn new(recorder: &'w HistoryRecorder, number: u64) -> Self {
+        let mut stream = recorder.stream(number);
+        let client = recorder.connect(&mut stream);
+        Self {
+            recorder,
+            number,
+            stream,
+            client,
+            leases: 0,
+        }
+    }
+
+    async fn grant(&mut self, ttl: i64) -> Option<i64> {
+        self.leases += 1;
+        let id = self.number as i64 * 10_000 + self.leases;
+        let grant = pb::LeaseGrantRequest { ttl, id };
+        let granted = async {
+            self.client
+                .lease_grant(grant)
+                .await
+                .map(CallResponse::Grant)
+        };
+        let outcome = self
+            .recorder
+            .record(self.number, Request::Grant(grant), granted)
+            .await;
+        if matches!(outcome, Outcome::Answered(_)) {
+            return Some(id);
+        }
+        sleep(RETRY_DELAY).await;
+        None
+    }
+
+    async fn revoke(&self, id: i64) {
+        let revoke = pb::LeaseRevokeRequest { id };
+        let revoked = async {
+            self.client
+                .lease_revoke(revoke)
+                .await
+                .map(CallResponse::Revoke)
+        };
+        self.recorder
+            .record(self.number, Request::Revoke(revoke), revoked)
+            .await;
+    }
+
+    /// Renews a lease a few times through one stream; one that breaks ends it.
+    async fn keep_alive(&mut self, id: i64, delays: &[Duration]) {
+        let (requests, receiver) = mpsc::channel(4);
+        let opening = timeout(
+            Duration::from_secs(2),
+            self.client.lease_keep_alive(receiver),
+        );
+        let Ok(Ok(mut responses)) = opening.await else {
+            return;
+        };
+        for delay in delays {
+            sleep(*delay).await;
+            let renewal = async {
+                // A stream that has ended says so in its answers.
+                let _ = requests.send(pb::LeaseKeepAliveRequest { id }).await;
+                let received = timeout(Duration::from_secs(3), responses.message()).await;
+                let response = received.map_err(|_| ClientError::Deadline)??;
+                let response = response.ok_or(ClientError::Deadline)?;
+                Ok(CallResponse::KeepAlive(response.ttl))
+            };
+            let renewed = self
+                .recorder
+                .record(self.number, Request::KeepAlive(id), renewal)
+                .await;
+            match renewed {
+                Outcome::Answered(CallResponse::KeepAlive(ttl)) if ttl > 0 => {}
+                _ => return,
+            }
+        }
+    }
+}
+
+/// Holds leases until the load ends.
+pub async fn run_lease_client(
+    recorder: Arc<HistoryRecorder>,
+    workload: Arc<ClientWorkload>,
+    number: u64,
+) {
+    let mut lease_client = LeaseClient::new(&recorder, number);
+    while recorder.is_running() {
+        let ttl = lease_client.stream.between(1, workload.lease_ttl_max) as i64;
+        let Some(id) = lease_client.grant(ttl).await else {
+            continue;
+        };
+        let put = pb::PutRequest {
+            key: Bytes::from(format!("lease-{}", id % 4)),
+            value: Bytes::from(format!("l{number}-{}", lease_client.leases)),
+            lease: id,
+            ..pb::PutRequest::default()
+        };
+        let written = async {
+            lease_client
+                .client
+                .put(put.clone())
+                .await
+                .map(CallResponse::Put)
+        };
+        recorder
+            .record(number, Request::Put(put.clone()), written)
+            .await;
+        let stream = &mut lease_client.stream;
+        let renewals = stream.below(6);
+        let delays = (0..renewals).map(|_| stream.between(50, ttl as u64 * 700));
+        let delays: Vec<_> = delays.map(Duration::from_millis).collect();
+        lease_client.keep_alive(id, &delays).await;
+        if lease_client.stream.chance(400_000) {
+            lease_client.revoke(id).await;
+        }
+    }
+}
+
+/// Holds a lock now and then until the load ends, by the server's own lock service.
+pub async fn run_lock_client(recorder: Arc<HistoryRecorder>, work: SessionWork, number: u64) {
+    let mut lease_client = LeaseClient::new(&recorder, number);
+    while recorder.is_running() {
+        let ttl = lease_client.stream.between(1, work.ttl_max) as i64;
+        let Some(lease) = lease_client.grant(ttl).await else {
+            continue;
+        };
+        let request = LockRequest {
+            name: Bytes::from_static(LOCK),
+            lease,
+        };
+        let waiting = async {
+            let locked = lease_client.client.lock(request.name.clone(), lease).await;
+            locked.map(CallResponse::Lock)
+        };
+        let locked = recorder
+            .record(number, Request::Lock(request.clone()), waiting)
+            .await;
+        let Outcome::Answered(CallResponse::Lock(locked)) = locked else {
+            lease_client.revoke(lease).await;
+            continue;
+        };
+        let hold = Duration::from_nanos(lease_client.stream.with_tail(work.hold_ns));
+        let renewals = hold.as_millis() as usize / (ttl as usize * 400) + 1;
+        let delays = vec![hold / renewals as u32; renewals];
+        lease_client.keep_alive(lease, &delays).await;
+        if lease_client.stream.chance(work.silent_ppm) {
+            continue; // Its lease must end by itself.
+        }
+        let request = UnlockRequest { key: locked.key };
+        let unlocking = async {
+            let unlocked = lease_client.client.unlock(request.key.clone()).await;
+            unlocked.map(CallResponse::Unlock)
+        };
+        recorder
+            .record(number, Request::Unlock(request.clone()), unlocking)
+            .await;
+        lease_client.revoke(lease).await;
+    }
+}

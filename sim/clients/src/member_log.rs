@@ -1,0 +1,177 @@
+//! What members have appended to their logs, and the committed log that follows from it.
+
+use std::collections::BTreeMap;
+
+pub use crate::compat::member_log::*;
+use quorate_core::boundary::Write;
+use quorate_core::types::MemberId;
+use quorate_proto::raftpb::Entry;
+use quorate_sim::check::Violation;
+
+/// What one member has appended.
+#[derive(Clone, Debug, Default)]
+pub struct MemberLog {
+    /// By index; a later entry replaces those from its index on.
+    entries: BTreeMap<u64, Entry>,
+    /// How far the member has said that its log is committed.
+    commit_index: u64,
+    /// What a snapshot came in the place of. It may be what all have, or what was never committed: the member itself
+    /// has never learnt.
+    replaced: BTreeMap<u64, Entry>,
+}
+
+impl MemberLog {
+    /// What a log holds that was read when its member had nothing more to write.
+    pub fn from_entries(entries: impl IntoIterator<Item = Entry>) -> Self {
+        let entries = entries.into_iter().map(|entry| (entry.index, entry));
+        Self {
+            entries: entries.collect(),
+            ..Self::default()
+        }
+    }
+
+    /// The member writes this.
+    pub fn record_write(&mut self, write: &Write) {
+        if write.install.is_some() {
+            self.install_snapshot();
+        }
+        for entry in &write.entries {
+            self.entries.split_off(&entry.index);
+            self.entries.insert(entry.index, entry.clone());
+        }
+        let committed_log = write.hard_state.as_ref().map_or(0, |state| state.commit);
+        self.commit_index = self.commit_index.max(committed_log);
+    }
+
+    /// A snapshot takes the place of the log.
+    fn install_snapshot(&mut self) {
+        let uncommitted = self.entries.split_off(&(self.commit_index + 1));
+        self.replaced.extend(uncommitted);
+    }
+}
+
+/// The log up to an index, from what members have appended. They must agree.
+pub fn committed_log(
+    logs: &BTreeMap<MemberId, MemberLog>,
+    last: u64,
+) -> Result<Vec<Entry>, Violation> {
+    let find = |index| {
+        let current: Vec<_> = logs
+            .values()
+            .filter_map(|log| log.entries.get(&index))
+            .collect();
+        match &current[..] {
+            [] => logs
+                .values()
+                .filter_map(|log| log.replaced.get(&index))
+                .collect(),
+            _ => current,
+        }
+    };
+    let mut merged = Vec::new();
+    for index in 1..=last {
+        let entries: Vec<&Entry> = find(index);
+        let Some(&entry) = entries.first() else {
+            let detail = format!(
+                "no member has entry {index} in its Raft log, although the applied index is {last}"
+            );
+            return Err(Violation::new("converge.equal", detail));
+        };
+        if let Some(other) = entries.iter().find(|other| **other != entry) {
+            let detail = format!(
+                "members have different entries at index {index} (applied index {last}): {entry:?} and {other:?}"
+            );
+            return Err(Violation::new("raft.log-matching", detail));
+        }
+        merged.push(entry.clone());
+    }
+    Ok(merged)
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_core::types::WriteNumber;
+    use quorate_proto::raftpb::HardState;
+
+    use super::*;
+
+    fn entry(term: u64, index: u64) -> Entry {
+        Entry {
+            term,
+            index,
+            ..Entry::default()
+        }
+    }
+
+    enum Step {
+        Write(Box<Write>),
+        Snapshot,
+    }
+
+    impl Step {
+        fn apply(&self, log: &mut MemberLog) {
+            match self {
+                Self::Write(write) => log.record_write(write),
+                Self::Snapshot => log.install_snapshot(),
+            }
+        }
+    }
+
+    /// Entries by term and index.
+    fn appends(entries: &[(u64, u64)], commit: u64) -> Step {
+        Step::Write(Box::new(Write {
+            number: WriteNumber(1),
+            entries: entries
+                .iter()
+                .map(|(term, index)| entry(*term, *index))
+                .collect(),
+            hard_state: Some(HardState {
+                commit,
+                ..HardState::default()
+            }),
+            install: None,
+            snapshot: None,
+            purge_before: None,
+            must_sync: true,
+        }))
+    }
+
+    /// The terms of the log up to 3 of members that wrote this, or the property that is violated.
+    fn terms(members: &[&[Step]]) -> Result<Vec<u64>, &'static str> {
+        let logs = (1..).map(MemberId).zip(members).map(|(member, steps)| {
+            let mut log = MemberLog::default();
+            steps.iter().for_each(|step| step.apply(&mut log));
+            (member, log)
+        });
+        let log = committed_log(&logs.collect(), 3).map_err(|violation| violation.property)?;
+        Ok(log.iter().map(|entry| entry.term).collect())
+    }
+
+    #[test]
+    fn conflicting_or_missing_entries_are_violations() {
+        let complete = [appends(&[(1, 1), (1, 2), (1, 3)], 3)];
+        let prefix = [appends(&[(1, 1), (1, 2)], 2)];
+        let other = [appends(&[(1, 1), (1, 2), (2, 3)], 3)];
+        assert_eq!(terms(&[&complete, &prefix]), Ok(vec![1, 1, 1]));
+        assert_eq!(terms(&[&prefix, &prefix]), Err("converge.equal"));
+        assert_eq!(terms(&[&complete, &other]), Err("raft.log-matching"));
+    }
+
+    #[test]
+    fn overwritten_suffix_is_ignored() {
+        let complete = [appends(&[(1, 1), (2, 2), (2, 3)], 3)];
+        let overwritten = [appends(&[(1, 1), (1, 2)], 1), appends(&[(2, 2), (2, 3)], 3)];
+        assert_eq!(terms(&[&complete, &overwritten]), Ok(vec![1, 2, 2]));
+    }
+
+    #[test]
+    fn entries_replaced_by_snapshot_are_only_a_fallback() {
+        let complete = [appends(&[(1, 1), (2, 2), (2, 3)], 3)];
+        let stale = [appends(&[(1, 1), (1, 2)], 1), Step::Snapshot];
+        assert_eq!(terms(&[&complete, &stale]), Ok(vec![1, 2, 2]));
+        let conflicting = [appends(&[(1, 1), (1, 2)], 2), Step::Snapshot];
+        assert_eq!(terms(&[&complete, &conflicting]), Err("raft.log-matching"));
+        let only = [appends(&[(1, 1), (1, 2), (1, 3)], 0), Step::Snapshot];
+        assert_eq!(terms(&[&only, &[Step::Snapshot]]), Ok(vec![1, 1, 1]));
+    }
+}

@@ -1,0 +1,150 @@
+//! What all clients of a run share: one clock, the members that they ask, what they have seen, and whether they go on.
+
+use std::fmt;
+use std::future::Future;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard};
+use std::time::{Duration, Instant};
+
+use quorate_net::client::{Client, ClientError, Config, Endpoint};
+use quorate_sim::random::{Purpose, Stream};
+
+pub use crate::compat::recorder::*;
+use crate::history::{Call, CallResponse, History, Outcome, Request};
+
+/// Sees what clients do.
+pub struct HistoryRecorder {
+    seed: u64,
+    /// Where the members listen for clients.
+    endpoints: Vec<Endpoint>,
+    call_timeout: Duration,
+    start: Instant,
+    is_running: AtomicBool,
+    history: Mutex<History>,
+    log: Box<dyn Fn(&str) + Send + Sync>,
+}
+
+impl fmt::Debug for HistoryRecorder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Witness")
+            .field("seed", &self.seed)
+            .field("endpoints", &self.endpoints)
+            .finish_non_exhaustive()
+    }
+}
+
+impl HistoryRecorder {
+    /// Time begins now. `note` takes what people may want to read.
+    pub fn new(
+        seed: u64,
+        urls: impl IntoIterator<Item = String>,
+        call_timeout: Duration,
+        log: impl Fn(&str) + Send + Sync + 'static,
+    ) -> Self {
+        let endpoints = urls.into_iter().map(|url| endpoint(&url)).collect();
+        Self {
+            seed,
+            endpoints,
+            call_timeout,
+            start: Instant::now(),
+            is_running: AtomicBool::new(true),
+            history: Mutex::default(),
+            log: Box::new(log),
+        }
+    }
+
+    /// Nanoseconds since the beginning.
+    pub fn now_ns(&self) -> u64 {
+        u64::try_from(self.start.elapsed().as_nanos()).unwrap_or(u64::MAX)
+    }
+
+    /// Whether clients shall go on.
+    pub fn is_running(&self) -> bool {
+        self.is_running.load(Ordering::Relaxed)
+    }
+
+    /// Clients end after what they do now.
+    pub fn stop(&self) {
+        self.is_running.store(false, Ordering::Relaxed);
+    }
+
+    /// What clients have seen so far.
+    pub fn history(&self) -> MutexGuard<'_, History> {
+        self.history.lock().expect("no client panics with it")
+    }
+
+    pub(crate) fn log(&self, line: &str) {
+        (self.log)(line);
+    }
+
+    /// The random stream of a client.
+    pub(crate) fn stream(&self, client: u64) -> Stream {
+        Stream::new(self.seed, Purpose::Client, client)
+    }
+
+    /// A client of all members, in an order of its own.
+    pub(crate) fn connect(&self, rng: &mut Stream) -> Client {
+        let mut endpoints = self.endpoints.clone();
+        for index in (1..endpoints.len()).rev() {
+            endpoints.swap(index, rng.below(index as u64 + 1) as usize);
+        }
+        client(endpoints, self.call_timeout)
+    }
+
+    /// Makes a call and writes it down.
+    pub(crate) async fn record(
+        &self,
+        client: u64,
+        request: Request,
+        call: impl Future<Output = Result<CallResponse, ClientError>>,
+    ) -> Outcome {
+        let invoked = self.now_ns();
+        let outcome = match call.await {
+            Ok(response) => Outcome::Answered(response),
+            Err(ClientError::Connect(_)) => Outcome::NotSent,
+            Err(ClientError::Status(status)) if is_definite_failure(status.message()) => {
+                Outcome::Refused(status.message().to_owned())
+            }
+            Err(error) => Outcome::Unknown(error.to_string()),
+        };
+        let returned = self.now_ns();
+        self.history().calls.push(Call {
+            client,
+            invoked,
+            returned,
+            request,
+            outcome: outcome.clone(),
+        });
+        outcome
+    }
+}
+
+/// Whether a server says that it did nothing, and never will.
+fn is_definite_failure(message: &str) -> bool {
+    [
+        "etcdserver: mvcc: required revision has been compacted",
+        "etcdserver: mvcc: required revision is a future revision",
+        "etcdserver: requested lease not found",
+        "etcdserver: lease already exists",
+    ]
+    .contains(&message)
+}
+
+fn endpoint(url: &str) -> Endpoint {
+    url.parse().expect("a legal endpoint")
+}
+
+/// A client of one member.
+pub fn member_client(url: &str, call_timeout: Duration) -> Client {
+    client(vec![endpoint(url)], call_timeout)
+}
+
+fn client(endpoints: Vec<Endpoint>, call_timeout: Duration) -> Client {
+    let config = Config {
+        endpoints,
+        dial_timeout: Duration::from_millis(500),
+        call_timeout: Some(call_timeout),
+        ..Config::default()
+    };
+    Client::new(config).expect("there are endpoints")
+}

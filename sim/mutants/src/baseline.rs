@@ -1,0 +1,187 @@
+//! Which runs a mutant would change. In all others it cannot be noticed, and they need not be run with it.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
+
+use serde_json::{Value, json};
+
+use crate::find::hash;
+use crate::simulator::{ProcessExit, Simulator};
+
+/// Scenarios are run as early as random runs with so many times fewer events.
+const SCENARIO_WEIGHT: u64 = 6;
+
+/// Every run, in the order in which they are tried: the shortest of each scenario, then all others, the shortest first.
+#[derive(Debug, Default)]
+pub(crate) struct Baseline {
+    runs: Vec<Run>,
+}
+
+/// A run without mutants.
+#[derive(Debug)]
+struct Run {
+    /// Its seed, and its scenario if it has one.
+    name: String,
+    events: u64,
+    /// The mutants that it comes to and that change nothing.
+    same: BTreeSet<u32>,
+    /// Those that would change something.
+    different: BTreeSet<u32>,
+}
+
+/// Random runs and scenarios, so many seeds of each.
+pub(crate) fn runs(root: &Path, seeds: u64, scenario_seeds: u64) -> Result<Vec<String>, String> {
+    let directory = root.join("scenarios");
+    let entries =
+        fs::read_dir(&directory).map_err(|error| format!("{}: {error}", directory.display()))?;
+    let names = entries.flatten().map(|entry| entry.file_name());
+    let mut names: Vec<_> = names
+        .filter_map(|name| name.into_string().ok())
+        .filter(|name| name.ends_with(".toml"))
+        .collect();
+    names.sort_unstable();
+    let random = (0..seeds).map(|seed| seed.to_string());
+    let scenario_runs = (0..scenario_seeds).flat_map(|seed| {
+        let names = names.iter();
+        names.map(move |name| format!("{seed} scenarios/{name}"))
+    });
+    Ok(random.chain(scenario_runs).collect())
+}
+
+impl Baseline {
+    /// Looks at these runs, or reads what was seen by the same program in the same runs.
+    pub(crate) fn new(
+        simulator: &Simulator,
+        runs: &[String],
+        jobs: usize,
+        file: &Path,
+    ) -> Result<Self, String> {
+        let binary = fs::read(&simulator.binary).map_err(|error| error.to_string())?;
+        let version = hash(&binary) ^ hash(runs.join("\n").as_bytes());
+        let version = json!({ "version": version }).to_string();
+        let cached = fs::read_to_string(file).unwrap_or_default();
+        let mut lines = cached.lines();
+        if lines.next() == Some(&version) {
+            let runs = lines.map(|line| {
+                serde_json::from_str(line)
+                    .ok()
+                    .and_then(|it| Run::read(&it))
+            });
+            let runs = runs.collect::<Option<Vec<_>>>();
+            return Ok(Self::ordered(runs.ok_or_else(|| {
+                format!("{} is corrupt; delete it and run again", file.display())
+            })?));
+        }
+        let (sender, receiver) = std::sync::mpsc::channel();
+        std::thread::scope(|scope| {
+            for job in 0..jobs {
+                let sender = sender.clone();
+                scope.spawn(move || {
+                    let share = runs.iter().skip(job).step_by(jobs).map(|run| &**run);
+                    let exit = simulator.run(None, &share.collect::<Vec<_>>(), |line| {
+                        let _ = sender.send(Ok(line));
+                    });
+                    let _ = match exit {
+                        Ok(ProcessExit::Done) => Ok(()),
+                        other => sender.send(Err(format!(
+                            "the simulator stopped during the baseline runs: {other:?}"
+                        ))),
+                    };
+                });
+            }
+            drop(sender);
+            let mut text = version;
+            let mut seen = Vec::new();
+            for line in receiver {
+                let line = line?;
+                if line["skipped"] == true {
+                    continue;
+                }
+                if !line["broken"].is_null() {
+                    return Err(format!(
+                        "a baseline run fails without any mutant; fix that first: {line}"
+                    ));
+                }
+                seen.extend(Run::read(&line));
+                text.push('\n');
+                text.push_str(&line.to_string());
+                if seen.len() % 50 == 0 {
+                    eprintln!("{} of {} baseline runs done", seen.len(), runs.len());
+                }
+            }
+            fs::write(file, text).map_err(|error| format!("{}: {error}", file.display()))?;
+            Ok(Self::ordered(seen))
+        })
+    }
+
+    fn ordered(mut runs: Vec<Run>) -> Self {
+        // A scenario leads to more than a random run that is as long.
+        let weight = |run: &Run| match run.name.contains(' ') {
+            true => run.events / SCENARIO_WEIGHT,
+            false => run.events,
+        };
+        runs.sort_by(|a, b| (weight(a), &a.name).cmp(&(weight(b), &b.name)));
+        // Or else a scenario whose runs are all long would never be tried.
+        let mut seen = BTreeSet::new();
+        let is_first = |run: &Run| {
+            let scenario = run.name.split_once(' ');
+            scenario.is_some_and(|(_, scenario)| seen.insert(scenario.to_owned()))
+        };
+        let (mut runs, others): (Vec<_>, Vec<_>) = runs.into_iter().partition(is_first);
+        runs.extend(others);
+        Self { runs }
+    }
+
+    /// Whether any run comes to where this mutant is.
+    pub(crate) fn is_reached(&self, mutant: u32) -> bool {
+        let mut runs = self.runs.iter();
+        runs.any(|run| run.same.contains(&mutant) || run.different.contains(&mutant))
+    }
+
+    /// The runs that it changes, in their order, with at most so many events together, and how many there are.
+    pub(crate) fn affected_runs(&self, mutant: u32, events_max: u64) -> (Vec<&str>, usize) {
+        let affected = self
+            .runs
+            .iter()
+            .filter(|run| run.different.contains(&mutant));
+        let mut events = 0;
+        let in_budget = affected.clone().take_while(|run| {
+            events += run.events;
+            events <= events_max
+        });
+        (in_budget.map(|run| &*run.name).collect(), affected.count())
+    }
+}
+
+impl Run {
+    fn read(line: &Value) -> Option<Self> {
+        let numbers = |name: &str| -> Option<BTreeSet<u32>> {
+            let all = line[name].as_array()?.iter();
+            all.map(|it| u32::try_from(it.as_u64()?).ok()).collect()
+        };
+        Some(Self {
+            name: line["run"].as_str()?.to_owned(),
+            events: line["events"].as_u64()?,
+            same: numbers("same")?,
+            different: numbers("different")?,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_scenario_is_tried_before_any_is_tried_again() {
+        let runs = [("7", 1), ("0 a", 20), ("1 a", 10), ("0 b", 100)].map(|(name, events)| Run {
+            name: name.to_owned(),
+            events,
+            same: BTreeSet::new(),
+            different: BTreeSet::from([3]),
+        });
+        let baseline = Baseline::ordered(runs.into());
+        assert_eq!(baseline.affected_runs(3, 120), (vec!["1 a", "0 b", "7"], 4));
+    }
+}

@@ -1,0 +1,93 @@
+//! Looking for a run that notices a mutant.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::mpsc::channel;
+
+use crate::baseline::Baseline;
+use crate::find::Mutant;
+use crate::results::Outcome;
+use crate::simulator::{self, Simulator};
+
+/// How mutants are looked for.
+#[derive(Debug)]
+pub(crate) struct MutantTester<'a> {
+    pub(crate) simulator: &'a Simulator,
+    pub(crate) baseline: &'a Baseline,
+    /// With so many events in all its runs a mutant is given up.
+    pub(crate) events_max: u64,
+    pub(crate) jobs: usize,
+}
+
+impl MutantTester<'_> {
+    /// Looks for all; `take` hears of each as it ends.
+    pub(crate) fn run(
+        &self,
+        mutants: &[&Mutant],
+        mut on_result: impl FnMut(&Mutant, Outcome) -> Result<(), String>,
+    ) -> Result<(), String> {
+        let next = AtomicUsize::new(0);
+        std::thread::scope(|scope| {
+            let (sender, receiver) = channel();
+            for _ in 0..self.jobs {
+                let (sender, next) = (sender.clone(), &next);
+                scope.spawn(move || {
+                    while let Some(mutant) = mutants.get(next.fetch_add(1, Ordering::Relaxed)) {
+                        if sender.send((mutant, self.test(mutant))).is_err() {
+                            break;
+                        }
+                    }
+                });
+            }
+            drop(sender);
+            receiver
+                .iter()
+                .try_for_each(|(mutant, outcome)| on_result(mutant, outcome?))
+        })
+    }
+
+    fn test(&self, mutant: &Mutant) -> Result<Outcome, String> {
+        let number = mutant.number;
+        let (runs, affected) = self.baseline.affected_runs(number, self.events_max);
+        if affected == 0 {
+            return Ok(match self.baseline.is_reached(number) {
+                true => Outcome::Unchanged,
+                false => Outcome::Unreached,
+            });
+        }
+        let mut passed = 0;
+        let mut killed = None;
+        let exit = self.simulator.run(Some(number), &runs, |line| {
+            let text = |name: &str| line[name].as_str().map(str::to_owned);
+            if let Some(all) = line["all_broken"].as_array() {
+                let all = all.iter().filter_map(|it| it.as_str().map(str::to_owned));
+                if let Some(Outcome::Killed { all: broken, .. }) = &mut killed {
+                    *broken = all.collect();
+                }
+            } else if let Some((by, run)) = text("broken").zip(text("run")) {
+                let all = vec![by.clone()];
+                killed = Some(Outcome::Killed { by, all, run });
+            } else {
+                passed += 1;
+            }
+        })?;
+        let by = match exit {
+            _ if killed.is_some() => return Ok(killed.expect("it is")),
+            simulator::ProcessExit::Done => {
+                return Ok(Outcome::Unnoticed {
+                    runs: passed,
+                    changed: affected,
+                });
+            }
+            simulator::ProcessExit::Aborted => "abort",
+            simulator::ProcessExit::Endless => "no end",
+            simulator::ProcessExit::Insatiable => "no end of memory",
+        };
+        Ok(Outcome::Killed {
+            by: by.to_owned(),
+            all: vec![by.to_owned()],
+            run: runs
+                .get(passed)
+                .map_or_else(String::new, |run| (*run).to_owned()),
+        })
+    }
+}

@@ -1,0 +1,94 @@
+//! Another member in the place of one: what an operator does when a machine is gone, or wants a new one.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use quorate_sim::check::Violation;
+
+use super::journal::{Journal, JournalEvent};
+use crate::cluster::Cluster;
+use crate::operator::{add_learner, initial_cluster, list, promote, remove};
+use crate::retry::until;
+
+/// Between two looks at a new member's process.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Removes the member of a machine, and adds, starts and promotes another one there, with an empty disk.
+pub(super) async fn replace_member(
+    cluster: Rc<RefCell<Cluster>>,
+    journal: Rc<Journal>,
+    index: usize,
+    is_disk_lost: bool,
+) -> Result<(), Violation> {
+    let result = try_replace_member(&cluster, &journal, index, is_disk_lost).await;
+    result.map_err(|error| {
+        let name = cluster.borrow().name(index).to_owned();
+        Violation::new("converge.live", format!("cannot replace {name}: {error}"))
+    })
+}
+
+async fn try_replace_member(
+    cluster: &RefCell<Cluster>,
+    journal: &Journal,
+    index: usize,
+    is_disk_lost: bool,
+) -> Result<(), String> {
+    let (name, others) = {
+        let mut cluster = cluster.borrow_mut();
+        if is_disk_lost {
+            cluster.kill(index);
+            journal.record(
+                Some(cluster.name(index)),
+                JournalEvent::Lifecycle("loses power"),
+            );
+        }
+        let others = (0..cluster.size()).filter(|other| *other != index);
+        let others: Vec<_> = others.map(|other| cluster.client_url(other)).collect();
+        (cluster.name(index).to_owned(), others)
+    };
+    let id = until("listing members", async || {
+        let mut last_error = "no member to send the request to".to_owned();
+        for url in &others {
+            match list(url).await {
+                Ok(members) => {
+                    let found = members.iter().find(|member| member.name == name);
+                    return found
+                        .map(|member| member.id)
+                        .ok_or_else(|| format!("{name} is missing from the member list"));
+                }
+                Err(error) => last_error = error,
+            }
+        }
+        Err(last_error)
+    })
+    .await?;
+    remove(&others, id).await?;
+    let (new_name, peer_url) = {
+        let mut cluster = cluster.borrow_mut();
+        // Whether it has noticed or not: its machine is given to another one.
+        cluster.replace(index);
+        (cluster.name(index).to_owned(), cluster.peer_url(index))
+    };
+    let (id, listed) = add_learner(&others, &peer_url).await?;
+    let initial = initial_cluster(&listed, id, &new_name);
+    cluster.borrow_mut().launch(index, &initial, "existing")?;
+    journal.record(Some(&new_name), JournalEvent::Lifecycle("is founded"));
+    let promoting = promote(&others, id);
+    tokio::pin!(promoting);
+    loop {
+        tokio::select! {
+            promoted = &mut promoting => return promoted,
+            () = tokio::time::sleep(POLL_INTERVAL) => restart_if_exited(cluster, index)?,
+        }
+    }
+}
+
+/// A new member that asks one that has not heard of it yet refuses to start: it is started again.
+fn restart_if_exited(cluster: &RefCell<Cluster>, index: usize) -> Result<(), String> {
+    let mut cluster = cluster.borrow_mut();
+    match cluster.poll_exit(index) {
+        Some(_) => cluster.restart(index),
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,94 @@
+//! Where a property is decided in the core: where to begin to read when it does not hold.
+
+pub use crate::compat::check_source_hints::*;
+
+/// Files and folders, by the beginning of a property's name; the first row that fits counts.
+const SOURCE_PATHS: &[(&str, &[&str])] = &[
+    (
+        "raft.confirmed",
+        &[
+            "core/src/node/waiting.rs",
+            "core/src/consensus/read_contexts.rs",
+        ],
+    ),
+    (
+        "raft.promise",
+        &["core/src/consensus/mod.rs", "core/src/replica"],
+    ),
+    (
+        "raft.purge-order",
+        &["core/src/node/checkpoints.rs", "core/src/replica"],
+    ),
+    (
+        "raft.members",
+        &["core/src/node/applying.rs", "core/src/member"],
+    ),
+    (
+        "raft.conf-state",
+        &["core/src/node/applying.rs", "core/src/consensus"],
+    ),
+    ("raft.", &["core/src/consensus", "core/src/node/mod.rs"]),
+    (
+        "members.",
+        &["core/src/node/membership.rs", "core/src/member"],
+    ),
+    (
+        "snapshot.",
+        &["core/src/checkpoint", "core/src/node/snapshots.rs"],
+    ),
+    ("durable.", &["core/src/replica", "core/src/wal"]),
+    ("state.", &["core/src/apply", "core/src/mvcc"]),
+    (
+        "linearizable.write",
+        &["core/src/apply", "core/src/node/waiting.rs"],
+    ),
+    (
+        "linearizable.",
+        &["core/src/node/waiting.rs", "core/src/mvcc/range.rs"],
+    ),
+    (
+        "serializable.",
+        &["core/src/mvcc/range.rs", "core/src/mvcc/view.rs"],
+    ),
+    ("watch.", &["core/src/watch"]),
+    ("lease.keys", &["core/src/apply", "core/src/lease"]),
+    ("lease.", &["core/src/lease", "core/src/node/renewals.rs"]),
+    ("lock.", &["core/src/apply", "core/src/lease"]),
+    ("converge.live", &["core/src/node", "core/src/consensus"]),
+    ("converge.", &["core/src/apply", "core/src/checkpoint"]),
+    ("auth.", &["core/src/auth", "core/src/apply"]),
+    (
+        "corruption.",
+        &["core/src/node/corruption.rs", "core/src/corruption.rs"],
+    ),
+    ("quota.", &["core/src/apply", "core/src/node/measure.rs"]),
+    ("recover.", &["core/src/offline"]),
+    ("contract.id", &["core/src/request_ids.rs"]),
+    ("contract.", &["core/src/node"]),
+];
+
+/// Where a property is decided; nothing for what is none, such as a panic, which names its place.
+pub fn source_paths(property: &str) -> &'static [&'static str] {
+    let mut rows = SOURCE_PATHS.iter();
+    let row = rows.find(|(prefix, _)| property.starts_with(prefix));
+    row.map_or(&[], |(_, paths)| paths)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+    use crate::check::PROPERTIES;
+
+    #[test]
+    fn every_property_maps_to_existing_paths() {
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+        for (property, _) in PROPERTIES {
+            assert!(!source_paths(property).is_empty(), "{property}");
+            for path in source_paths(property) {
+                assert!(root.join(path).exists(), "{property}: {path}");
+            }
+        }
+    }
+}

@@ -1,0 +1,285 @@
+//! What a failure leaves in its folder: at once a report with what happened last, and after more runs a small scenario, a
+//! test that fails, the cause, and the page.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use quorate_sim::cause::{Cause, Headline, Need, text};
+use quorate_sim::page::{self, Findings, HtmlReport};
+use quorate_sim::record::record;
+use quorate_sim::run::Failure;
+use quorate_sim::scenario::{Scenario, write};
+use quorate_sim::shrink::{Failing, Shrinker, run_case};
+
+use super::failures::Failed;
+use super::{emit, interrupt};
+use crate::case_source::CaseSource;
+use crate::explain::explain;
+use crate::output::count;
+
+/// How often progress is shown.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The page of a failure, in its folder.
+const HTML_REPORT: &str = "page.html";
+/// The text report, in the same directory.
+pub(super) const REPORT: &str = "report.txt";
+
+/// Where failures are kept that no folder is named for.
+pub(super) fn default_directory() -> PathBuf {
+    let target = Path::new("target");
+    match target.is_dir() {
+        true => target.join("quorate-sim"),
+        false => PathBuf::from("quorate-sim"),
+    }
+}
+
+/// The folder of a failure.
+pub(super) fn directory(out: &Path, source: &CaseSource, seed: u64) -> PathBuf {
+    out.join(format!("{}-{seed}", source.name()))
+}
+
+/// Reruns a failing seed and writes the reports that need no analysis. Returns the headline, and
+/// the directory of the reports or why they could not be written.
+pub(super) fn write_initial_report(
+    out: &Path,
+    failed: &Failed<'_>,
+) -> (Headline, Result<PathBuf, String>) {
+    let (source, seed, failure) = (failed.subject, failed.seed, &failed.failure);
+    let (report, record) = record(|| source.run(seed, false));
+    let command = source.repro(seed);
+    let headline = Headline::new(failure, &record, &command);
+    let directory = directory(out, source, seed);
+    let write = || {
+        if report.failure.is_none() {
+            return Err(io::Error::other("the seed passed when it was rerun"));
+        }
+        fs::create_dir_all(&directory)?;
+        let details = text::first_look(failure, &record);
+        let schedule = explain(source, seed);
+        let shrink = source.command(&format!("shrink {seed}"));
+        let report = format!(
+            "{headline}\n\n{details}\n{schedule}\n\
+             To minimize this run and find the faults that it needs:\n{shrink}\n\n\
+             To reproduce:\n{command}\n"
+        );
+        fs::write(directory.join(REPORT), report)?;
+        page::write(
+            &directory.join(HTML_REPORT),
+            &HtmlReport {
+                title: &source.describe(seed),
+                command: &command,
+                schedule: &schedule,
+                record: &record,
+                failure: Some(failure),
+                findings: Findings::default(),
+            },
+        )
+    };
+    let written = match write() {
+        Ok(()) => Ok(directory),
+        Err(error) => Err(format!(
+            "cannot write into {}: {error}",
+            directory.display()
+        )),
+    };
+    (headline, written)
+}
+
+/// Prints the paths of the text report and the HTML report in a directory.
+pub(super) fn print_paths(directory: &Path) {
+    emit(format_args!(
+        "Full report:   {}",
+        directory.join(REPORT).display()
+    ));
+    emit(format_args!(
+        "HTML report:   {}",
+        directory.join(HTML_REPORT).display()
+    ));
+}
+
+/// How much smaller the run of `seed` has become.
+pub(super) fn describe_minimized(seed: &str, events_before: u64, small: &Failing) -> String {
+    let (before, after) = (count(events_before, "event"), count(small.events, "event"));
+    let minimized_seed = small.case.seed;
+    if small.events >= events_before {
+        return format!("no run shorter than {seed} ({before}) was found within the time limit");
+    }
+    format!(
+        "from {seed} ({before}) to {after}; the minimized scenario fails with seed {minimized_seed}"
+    )
+}
+
+/// The headline of a minimized run that was written to `file` but not analyzed.
+pub(super) fn headline_of(small: &Failing, file: &Path) -> Headline {
+    let (_, record) = record(|| run_case(&small.case, u64::MAX));
+    let command = CaseSource::repro_file(small.case.seed, &file.display().to_string());
+    Headline::new(&small.failure, &record, command)
+}
+
+/// What a seed came to, as a case that can be made smaller. `None` if it holds.
+pub(super) fn reproduce(source: &CaseSource, seed: u64) -> Option<Failing> {
+    let failure = source.run(seed, false).failure?;
+    Failing::find(source.case(seed), &failure)
+}
+
+/// Makes it smaller until so many events have been simulated or the user wants what was found, and says on stderr how far
+/// it is.
+pub(super) fn shrink(failing: Failing, jobs: usize, events_max: u64) -> Failing {
+    let (first, current) = (failing.events, AtomicU64::new(failing.events));
+    let last_progress = Mutex::new(Instant::now());
+    let show_progress = || {
+        let mut last_progress = last_progress.lock().unwrap_or_else(PoisonError::into_inner);
+        if last_progress.elapsed() >= PROGRESS_INTERVAL {
+            *last_progress = Instant::now();
+            let current = current.load(Ordering::Relaxed);
+            eprintln!(
+                "minimizing: down from {first} to {current} events (Ctrl-C keeps this result)"
+            );
+        }
+    };
+    let mut shrinker = Shrinker {
+        run: &run_case,
+        jobs,
+        events_max,
+        is_stopped: &|| {
+            show_progress();
+            interrupt::is_requested()
+        },
+        tell: &mut |failing| current.store(failing.events, Ordering::Relaxed),
+    };
+    shrinker.shrink(failing)
+}
+
+/// The name of the scenario that shows a failure.
+pub(super) fn name(failing: &Failing) -> String {
+    let property = failing.failure.checker.replace('.', "-");
+    format!("{property}-{}", failing.case.seed)
+}
+
+/// The small case as a scenario.
+pub(super) fn to_scenario(name: &str, failing: &Failing) -> String {
+    let description = format!(
+        "{}: a minimized run that violates {}. {}",
+        failing.failure.anomaly(),
+        failing.failure.checker,
+        text::rule(&failing.failure),
+    );
+    write(name, &description, &failing.case)
+}
+
+/// A test that fails for as long as the scenario does.
+pub(super) fn to_regression_test(name: &str, scenario: &str, failure: &Failure) -> String {
+    let function = name.replace('-', "_");
+    let seed = scenario
+        .lines()
+        .find_map(|line| line.strip_prefix("seed = "));
+    let seed = seed.unwrap_or("0");
+    format!(
+        r##"//! Regression test for {checker}: {rule}
+
+use quorate_sim::run::run_scenario;
+use quorate_sim::scenario::Scenario;
+
+const SCENARIO: &str = r#"{scenario}"#;
+
+#[test]
+fn {function}() {{
+    let scenario = Scenario::parse("{name}.toml", SCENARIO).expect("a valid scenario");
+    let report = run_scenario(&scenario, {seed}, false);
+    assert_eq!(report.failure.map(|failure| failure.to_string()), None);
+}}
+"##,
+        checker = failure.checker,
+        rule = text::rule(failure),
+    )
+}
+
+/// Leaves the small scenario and its test, before the cause is looked for. The scenario's file.
+pub(super) fn write_minimized(directory: &Path, small: &Failing) -> io::Result<PathBuf> {
+    fs::create_dir_all(directory)?;
+    let name = name(small);
+    let scenario = to_scenario(&name, small);
+    let file = directory.join(format!("{name}.toml"));
+    fs::write(&file, &scenario)?;
+    let test = to_regression_test(&name, &scenario, &small.failure);
+    fs::write(
+        directory.join(format!("{}.rs", name.replace('-', "_"))),
+        test,
+    )?;
+    Ok(file)
+}
+
+/// Replaces the first report with the full analysis. Returns the scenario file and the headline.
+pub(super) fn write_analysis(
+    directory: &Path,
+    small: &Failing,
+    cause: &Cause,
+    faults_before: usize,
+    original: &str,
+) -> io::Result<(PathBuf, Headline)> {
+    let file = write_minimized(directory, small)?;
+    let name = name(small);
+    let scenario = to_scenario(&name, small);
+    let parsed = Scenario::parse(&file.display().to_string(), &scenario);
+    let parsed = parsed.map_err(|error| io::Error::other(error.to_string()))?;
+    let source = CaseSource::Scenario(Box::new(parsed));
+    let seed = small.case.seed;
+    let (report, record) = record(|| source.run(seed, false));
+    let failure = report.failure.as_ref();
+    let failure = failure
+        .ok_or_else(|| io::Error::other("the minimized scenario passed when it was rerun"))?;
+    let (analysis, details) = (
+        text::explain(cause, small, faults_before),
+        text::first_look(failure, &record),
+    );
+    let command = source.repro(seed);
+    let headline = Headline::new(failure, &record, &command).with_cause(cause, small);
+    let report = format!(
+        "{headline}\n\n{details}\n{analysis}\nMinimized scenario ({}):\n\n{scenario}\n\
+         The original run, before it was minimized:\n{original}\n\nTo reproduce:\n{command}\n",
+        file.display()
+    );
+    fs::write(directory.join(REPORT), report)?;
+    page::write_with_headline(
+        &directory.join(HTML_REPORT),
+        &HtmlReport {
+            title: &source.describe(seed),
+            command: &command,
+            schedule: &explain(&source, seed),
+            record: &record,
+            failure: Some(failure),
+            findings: page_findings(cause, scenario),
+        },
+        &headline,
+    )?;
+    Ok((file, headline))
+}
+
+/// The cause, as the page shows it.
+fn page_findings(cause: &Cause, scenario: String) -> Findings<'_> {
+    let faults = cause.faults.iter().map(|it| page::Fault {
+        name: it.fault.clone(),
+        need: match it.need {
+            Need::Needed => page::FaultRole::Needed,
+            Need::InThisOrder => page::FaultRole::InThisOrder,
+            Need::NotNeeded => page::FaultRole::NotNeeded,
+        },
+    });
+    let other = cause.nearest.as_ref().zip(cause.difference.as_ref());
+    Findings {
+        origin: Some(&cause.origin).filter(|it| it.is_latent),
+        faults: faults.collect(),
+        shrunk: Some(scenario),
+        other: other.map(|(nearest, difference)| page::PassingRun {
+            change: nearest.change.clone(),
+            record: &difference.passes,
+            differs: Some(difference.moments()),
+            first_difference: difference.sentence(),
+        }),
+    }
+}

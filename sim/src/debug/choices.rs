@@ -1,0 +1,71 @@
+//! What was left to chance, as people can read and change it.
+
+use crate::record::{EventIndex, RandomChoice, Record};
+
+const NETWORK: &str = "network";
+
+/// What streams are drawn for, by their number ([`Purpose`](crate::random::Purpose)).
+const PURPOSES: &[&str] = &[
+    "unused",
+    "cluster options",
+    "disk contents after a power loss",
+    "disk latency",
+    NETWORK,
+    "faults",
+    "client behavior",
+    "clocks",
+    "member seed",
+    "audits",
+    "workload",
+    "fault schedule",
+    "restart delay",
+    "healing order",
+    "scenario",
+    "corruption checks",
+    "operator",
+    "request IDs",
+    "backups",
+];
+
+/// The draws after a moment.
+pub(super) fn list(record: &Record, at: EventIndex, count: usize) -> Result<String, String> {
+    let first = record.draws.partition_point(|choice| choice.after < at);
+    let choices = record.draws.iter().enumerate().skip(first).take(count);
+    let lines = choices.map(|(number, choice)| {
+        let event = &record.events[choice.after.min(record.events.len() - 1)];
+        let fraction = choice.value as f64 / u64::MAX as f64;
+        format!(
+            "choice {number} after event {}: {} = {fraction:.4}",
+            event.number,
+            name(record, choice)
+        )
+    });
+    match lines.collect::<Vec<_>>().join("\n") {
+        lines if lines.is_empty() => Err("there are no random choices after this event".to_owned()),
+        lines => Ok(lines),
+    }
+}
+
+/// What a draw is for.
+pub(super) fn name(record: &Record, choice: &RandomChoice) -> String {
+    let purpose = usize::try_from(choice.purpose).ok();
+    let purpose = purpose
+        .and_then(|purpose| PURPOSES.get(purpose))
+        .unwrap_or(&"other");
+    let members = &record.members;
+    // A link is known by both of its ends (`network.rs`).
+    let links = members
+        .iter()
+        .flat_map(|from| members.iter().map(move |to| (from, to)));
+    let mut links = links.filter(|(from, to)| from.0.0.rotate_left(32) ^ to.0.0 == choice.node);
+    let owner = match (*purpose, links.next()) {
+        (NETWORK, Some((from, to))) => format!("{} to {}", from.1, to.1),
+        _ => choice.node.to_string(),
+    };
+    format!("{purpose} ({owner}), sample {}", choice.counter)
+}
+
+/// The draw that is this share of the largest one.
+pub(super) fn value(fraction: f64) -> u64 {
+    (fraction * u64::MAX as f64) as u64
+}

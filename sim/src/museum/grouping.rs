@@ -1,0 +1,72 @@
+//! Whether failures are put into groups as their bugs are: each bug's own, and one for each.
+
+use quorate_core::museum::BugInfo;
+
+use super::{BugTarget, parallel_for_each};
+use crate::cause::{Group, Origin, group};
+
+/// Failures of several bugs in the groups that they were put into.
+#[derive(Debug)]
+pub struct Grouping {
+    /// The groups; a failure's number is its place in `bugs`.
+    pub groups: Vec<Group>,
+    /// The bug of each failure.
+    pub bugs: Vec<&'static BugInfo>,
+}
+
+impl Grouping {
+    /// Looks for so many failures of each bug, and groups all of them together. `tell` hears how many there are so far.
+    pub fn find(
+        targets: &[BugTarget],
+        failures: u64,
+        from: u64,
+        seeds_max: u64,
+        jobs: usize,
+        mut on_progress: impl FnMut(usize),
+    ) -> Self {
+        let find = |index: usize| {
+            let target = &targets[index];
+            let seeds = from..from + failures * seeds_max;
+            let origins = seeds.filter_map(|seed| Origin::find(&target.case(seed)));
+            target.with_bug(|| origins.take(failures as usize).collect::<Vec<_>>())
+        };
+        let mut found = Vec::new();
+        parallel_for_each(jobs, targets.len(), find, |index, origins| {
+            found.extend(origins.into_iter().map(|it| (targets[index].exhibit, it)));
+            on_progress(found.len());
+        });
+        found.sort_by_key(|(bug_info, _)| bug_info.id);
+        let (bugs, origins): (_, Vec<_>) = found.into_iter().unzip();
+        let groups = group(origins.into_iter().enumerate());
+        Self { groups, bugs }
+    }
+
+    /// The bugs of a group with their failures in it, the most frequent first.
+    pub fn bugs_of(&self, group: usize) -> Vec<(&'static str, usize)> {
+        let mut counts: Vec<(&'static str, usize)> = Vec::new();
+        for failure in &self.groups[group].failures {
+            let id = self.bugs[*failure].id;
+            match counts.iter_mut().find(|(known, _)| *known == id) {
+                Some((_, count)) => *count += 1,
+                None => counts.push((id, 1)),
+            }
+        }
+        counts.sort_by_key(|(id, count)| (usize::MAX - count, *id));
+        counts
+    }
+
+    /// How many failures are in the right group: the one that has the most of their bug, and more of it than of any other.
+    pub fn correct_count(&self) -> usize {
+        let mut assigned = Vec::new();
+        let mut groups: Vec<_> = (0..self.groups.len())
+            .filter_map(|group| self.bugs_of(group).first().copied())
+            .collect();
+        groups.sort_by_key(|(id, count)| (usize::MAX - count, *id));
+        let counts = groups.into_iter().map(|(id, count)| {
+            let is_first = !assigned.contains(&id);
+            assigned.push(id);
+            if is_first { count } else { 0 }
+        });
+        counts.sum()
+    }
+}

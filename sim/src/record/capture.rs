@@ -1,0 +1,123 @@
+//! What worlds tell a record in the same way: messages, writes, and what a member holds.
+
+use quorate_core::boundary;
+use quorate_core::node::Node;
+use quorate_core::types::MemberId;
+use quorate_proto::etcdserverpb::{RangeRequest, WatchResponse};
+use quorate_proto::raftpb::{self, MessageType};
+
+use super::history::Lease;
+use super::summary;
+use super::{
+    Entries, Event, EventKind, EventLocation, Message, Operation, Record, WatchDelivery, Write,
+};
+
+impl Operation {
+    /// One that begins.
+    pub(crate) fn new(client: EventLocation, member: MemberId, summary: summary::Summary) -> Self {
+        Self {
+            by: client,
+            member,
+            text: summary.text,
+            keys: summary.keys,
+            ticket: None,
+            began: 0,
+            asked: None,
+            answered: None,
+            ended: None,
+            answer: None,
+            said: None,
+        }
+    }
+}
+
+impl WatchDelivery {
+    /// What a watcher is told by this response.
+    pub(crate) fn new(watcher: usize, response: &WatchResponse) -> Self {
+        let summary::Summary { text, keys } = summary::watch(response);
+        let revisions = response.events.iter().filter_map(|it| it.kv.as_ref());
+        let revisions: Vec<_> = revisions.map(|kv| kv.mod_revision).collect();
+        Self {
+            watcher,
+            revisions: revisions.first().copied().zip(revisions.last().copied()),
+            text,
+            keys,
+        }
+    }
+}
+
+impl Record {
+    /// A message leaves, with this number on its link.
+    pub(crate) fn record_sent(
+        &mut self,
+        (from, to, number): (MemberId, MemberId, u64),
+        message: &raftpb::Message,
+        event: Event,
+        lost: Option<&'static str>,
+    ) {
+        let kind = EventKind::Sends(self.messages.len());
+        let sent = self.push(Event {
+            what: kind,
+            ..event
+        });
+        let recorded = Message {
+            from,
+            to,
+            kind: message.kind().unwrap_or(MessageType::MsgHup),
+            term: message.term,
+            index: message.index,
+            log_term: message.log_term,
+            commit: message.commit,
+            entries: Entries::from_entries(&message.entries),
+            rejects: message.reject,
+            sent,
+            arrived: Vec::new(),
+            lost,
+        };
+        self.add_message(number, recorded);
+    }
+
+    /// A member wants something written.
+    pub(crate) fn record_write(&mut self, write: &boundary::Write, event: Event) {
+        let recorded = Write {
+            number: write.number.0,
+            entries: Entries::from_entries(&write.entries),
+            hard_state: write.hard_state.map(|it| (it.term, it.vote, it.commit)),
+            must_sync: write.must_sync,
+        };
+        let kind = EventKind::Wants(recorded);
+        self.push(Event {
+            what: kind,
+            ..event
+        });
+        for entry in &write.entries {
+            let known = self.entries.entry((entry.index, entry.term));
+            known.or_insert_with(|| summary::entry(entry));
+        }
+    }
+
+    /// The keys and leases that a member has from now on.
+    pub(crate) fn record_content(&mut self, member: MemberId, node: &Node) {
+        let now = self.now();
+        let all_keys = RangeRequest {
+            key: vec![0].into(),
+            range_end: vec![0].into(),
+            ..RangeRequest::default()
+        };
+        let found = node.view().range(&all_keys).map(|it| it.kvs);
+        let found = found.unwrap_or_default().into_iter();
+        let keys = found.map(|kv| ((member, kv.key.to_vec()), kv));
+        // No key of a run is as long as that.
+        let all = (member, Vec::new())..=(member, vec![u8::MAX; 64]);
+        self.histories.keys.replace_range(now, all, keys);
+        let leases = node.leases().map(|it| {
+            let lease = Lease {
+                ttl: it.ttl,
+                remaining_ttl: it.remaining_ttl,
+            };
+            ((member, it.id), lease)
+        });
+        let all = (member, i64::MIN)..=(member, i64::MAX);
+        self.histories.leases.replace_range(now, all, leases);
+    }
+}

@@ -1,0 +1,66 @@
+//! What a scenario leaves to the seed.
+//!
+//! Each draw has a stream of its own, named by what it is for (`network.loss`, `fault.cut.from`): a change in one line of
+//! a scenario leaves what is drawn for the others as it is.
+
+use crate::random::{Purpose, Stream};
+use crate::units::Number;
+
+/// Something that is fixed or drawn from a list.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Choice<T>(pub(super) Vec<T>);
+
+/// The draws of a seed.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Sampler {
+    seed: u64,
+}
+
+impl Sampler {
+    pub(super) fn new(seed: u64) -> Self {
+        Self { seed }
+    }
+
+    /// The stream of this name.
+    pub(super) fn stream(self, name: &str) -> Stream {
+        let hash = name.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
+            (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3)
+        });
+        Stream::new(self.seed, Purpose::Scenario, hash)
+    }
+
+    pub(super) fn number(self, name: &str, number: &Number) -> i64 {
+        match number {
+            Number::Fixed(number) => *number,
+            Number::Between(first, last) => {
+                first + self.stream(name).below(first.abs_diff(*last) + 1) as i64
+            }
+            Number::OneOf(numbers) => *self.stream(name).pick(numbers),
+        }
+    }
+
+    pub(super) fn choice<T: Clone>(self, name: &str, choice: &Choice<T>) -> T {
+        match &choice.0[..] {
+            [only] => only.clone(),
+            several => self.stream(name).pick(several).clone(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sample_depends_on_seed_and_name_and_reaches_both_bounds() {
+        let number = Number::Between(-2, 2);
+        let sample = |seed, name: &str| Sampler::new(seed).number(name, &number);
+        assert_eq!(sample(1, "a"), sample(1, "a"));
+        let mut seen: Vec<_> = (0..100).map(|seed| sample(seed, "a")).collect();
+        let others: Vec<_> = (0..100).map(|seed| sample(seed, "b")).collect();
+        assert_ne!(seen, others);
+        seen.sort_unstable();
+        seen.dedup();
+        assert_eq!(seen, [-2, -1, 0, 1, 2]);
+    }
+}

@@ -1,0 +1,130 @@
+//! Cases in which the same comes about with fewer events: nothing is taken away, but waits are short.
+
+use std::time::Duration;
+
+use super::Failing;
+use super::knobs::Knob;
+use super::passes::{SAFETY_NS_MIN, candidate};
+use crate::load::Work;
+use crate::options::{Case, Options};
+use crate::plan::Trigger;
+
+/// The longest value that is tried; some of them fill a small log segment.
+const VALUE_BYTES_MAX: u64 = 4000;
+/// The smallest log segment that there is.
+const SEGMENT_BYTES_MIN: u64 = 4096;
+
+/// What takes many events to become full is small.
+const FILL_FASTER: &[fn(&mut Options)] = &[
+    |options| {
+        options.storage.segment_bytes = SEGMENT_BYTES_MIN;
+        options.storage.log_bytes_in_memory_max = 0;
+    },
+    |options| {
+        for group in &mut options.load.groups {
+            if matches!(group.work, Work::Put | Work::Mixed { .. } | Work::Txn) {
+                group.value_bytes_max = VALUE_BYTES_MAX;
+            }
+        }
+    },
+    |options| options.storage.checkpoint_bytes_min = 1000,
+];
+
+/// The log goes on and checkpoints are due after a few operations.
+pub(super) fn fill_storage_sooner(failing: &Failing) -> Vec<Case> {
+    let subsets = (1_usize..1 << FILL_FASTER.len()).rev();
+    let cases = subsets.filter_map(|subset| {
+        candidate(failing, |options| {
+            for (index, set) in FILL_FASTER.iter().enumerate() {
+                if subset >> index & 1 == 1 {
+                    set(options);
+                }
+            }
+        })
+    });
+    cases.collect()
+}
+
+/// All times at once, since a fault alone cannot come sooner than what it needs; and with the clients as quick.
+pub(super) fn scale_times_down(failing: &Failing) -> Vec<Case> {
+    let mut sooner = Vec::new();
+    for (numerator, denominator) in [(1, 8), (1, 4), (1, 2), (3, 4)] {
+        for with_clients in [false, true] {
+            let is_time = |knob: &&Knob| match knob {
+                Knob::Duration | Knob::From(_) | Knob::Until(_) => true,
+                Knob::ThinkTime(_) => with_clients,
+                _ => false,
+            };
+            sooner.extend(candidate(failing, |options| {
+                for knob in Knob::all(options).iter().filter(is_time) {
+                    if let Some(number) = knob.get(options) {
+                        knob.set(options, (number * numerator / denominator).max(knob.min()));
+                    }
+                }
+            }));
+        }
+    }
+    sooner
+}
+
+/// All faults come earlier by the same time: what was before the first of them is not needed.
+pub(super) fn shift_faults_earlier(failing: &Failing) -> Vec<Case> {
+    let plan = &failing.case.options.plan;
+    let quarters = plan.iter().filter_map(|fault| match fault.from {
+        Trigger::At(at_ns) => Some(at_ns),
+        Trigger::When { .. } => None,
+    });
+    let Some(first_ns) = quarters.min() else {
+        return Vec::new();
+    };
+    let earlier = [(9, 10), (3, 4), (1, 2), (1, 4)];
+    let earlier = earlier.into_iter().filter_map(|(numerator, denominator)| {
+        let by_ns = first_ns * numerator / denominator;
+        candidate(failing, |options| {
+            options.safety_ns = (options.safety_ns - by_ns).max(SAFETY_NS_MIN);
+            for fault in &mut options.plan {
+                if let Trigger::At(at_ns) = &mut fault.from {
+                    *at_ns = (*at_ns - by_ns).max(1);
+                }
+            }
+        })
+    });
+    earlier.collect()
+}
+
+/// The end comes later than the failure: with it come questions to every member.
+pub(super) fn extend_workload(failing: &Failing) -> Vec<Case> {
+    let end_ns = failing.simulated_ns;
+    if end_ns < failing.case.options.safety_ns {
+        return Vec::new();
+    }
+    let later = [5, 8, 16, 40].into_iter().filter_map(|quarters| {
+        candidate(failing, |options| {
+            options.safety_ns = Knob::Duration.round(end_ns * quarters / 4);
+        })
+    });
+    later.collect()
+}
+
+/// One client that does as much as several; and elections that take as long, with fewer heartbeats.
+pub(super) fn merge_clients_and_ticks(failing: &Failing) -> Vec<Case> {
+    let mut fewer = Vec::new();
+    for (index, group) in failing.case.options.load.groups.iter().enumerate() {
+        if group.clients > 1 {
+            fewer.extend(candidate(failing, |options| {
+                let group = &mut options.load.groups[index];
+                group.think_ns = Knob::ThinkTime(index).round(group.think_ns / group.clients);
+                group.clients = 1;
+            }));
+        }
+    }
+    let ticks = failing.case.options.election_ticks;
+    for fewer_ticks in [2, 3, 5].into_iter().filter(|fewer| *fewer < ticks) {
+        fewer.extend(candidate(failing, |options| {
+            let tick_ns = options.tick.as_nanos() as u64 * u64::from(ticks / fewer_ticks);
+            options.tick = Duration::from_nanos(Knob::Tick.round(tick_ns));
+            Knob::ElectionTicks.set(options, u64::from(fewer_ticks));
+        }));
+    }
+    fewer
+}

@@ -1,0 +1,342 @@
+//! The drill for a lost quorum: from now on there are only some members, fewer than a quorum, and no others ever again.
+//!
+//! It happens on copies of their disks, as a power loss leaves them, so that the run goes on as if nothing had been. What an
+//! operator does is done (`quorateutl recover`): the member that holds the most becomes a new cluster.
+//!
+//! ```text
+//!   which member holds the most? ─► all that it knew to be committed is there, as the log makes it
+//!                       ─► a new member of a new cluster begins with that, alone, and takes a write
+//! ```
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use prost::Message as _;
+use quorate_core::boundary::{Config, Input, Output, Request, RequestIds};
+use quorate_core::checkpoint::{MemberRecord, SharedJob};
+use quorate_core::error::RequestError;
+use quorate_core::member::{cluster_id, member_id};
+use quorate_core::node::Node;
+use quorate_core::offline::{
+    Evidence, OfflineError, PeerStatus, RestoreObserver, RestorePlan, Survivor, check_recovery,
+};
+use quorate_core::replica::{self, Opened, Replica, Work};
+use quorate_core::types::{MemberId, Revision, Ticket, Time};
+use quorate_core::wal::Metadata;
+use quorate_proto::etcdserverpb as pb;
+
+use super::World;
+use super::backups::stream_snapshot;
+use super::workload::probe_key;
+use crate::check::{Violation, show};
+use crate::disk::{DiskFaults, SimDisk};
+use crate::random::{Purpose, Stream};
+
+/// What an operator is promised.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// How far the revision goes up, so that none comes again.
+const REVISION_BUMP: i64 = 1_000_000;
+
+struct NoopObserver;
+
+impl RestoreObserver for NoopObserver {
+    fn on_read(&mut self, _bytes: usize) {}
+
+    fn may_end(&mut self) -> bool {
+        true
+    }
+}
+
+impl World {
+    /// `false` if no member could survive.
+    pub(super) fn lose_quorum(&mut self, number: usize) -> Result<bool, Violation> {
+        let voters = self.raft.history.last().voters.clone();
+        let quorum = voters.len() / 2 + 1;
+        let intact = |member: &MemberId| !self.machines[member].disk.is_corrupted();
+        let mut remaining: Vec<_> = voters.iter().copied().filter(intact).collect();
+        let stream = self.fault_stream(number);
+        let count = stream.between(1, (quorum as u64 - 1).max(1)) as usize;
+        while remaining.len() > count {
+            let lost = stream.below(remaining.len() as u64) as usize;
+            remaining.swap_remove(lost);
+        }
+        if voters.len() < 2 || remaining.is_empty() {
+            return Ok(false);
+        }
+        let mut best: Option<Survivor> = None;
+        for member in remaining {
+            let Some(found) = self.read_survivor(member)? else {
+                continue;
+            };
+            let has_more = |best: &Survivor| {
+                let [one, other] = [&found, best].map(Survivor::summary);
+                (one.last_term, one.last) > (other.last_term, other.last)
+            };
+            if best.as_ref().is_none_or(has_more) {
+                best = Some(found);
+            }
+        }
+        let Some(survivor) = best else {
+            return Ok(false);
+        };
+        self.check_no_split_brain(number, &survivor)?;
+        self.check_recovered_cluster(number, survivor)?;
+        Ok(true)
+    }
+
+    /// Runs the safety check of `recover` against the cluster as it is, before anything is lost.
+    /// Each running member reports its status, responds with an error, or is cut off.
+    fn check_no_split_brain(
+        &mut self,
+        number: usize,
+        survivor: &Survivor,
+    ) -> Result<(), Violation> {
+        let mut evidence = Vec::new();
+        let mut may_serve = None;
+        for id in survivor.others().iter().map(|record| record.id) {
+            let visibility = self.fault_stream(number).below(3);
+            let process = self.machines.get(&id).and_then(|it| it.process.as_ref());
+            let Some(node) = process.map(|process| &process.node) else {
+                evidence.push((id, Evidence::Down));
+                continue;
+            };
+            if node.is_leader() {
+                may_serve = Some(id);
+            }
+            let status = node.status();
+            let identity = Metadata {
+                member: id,
+                cluster: self.cluster,
+            };
+            let last = (status.last.1, status.last.0);
+            let status = PeerStatus::new(
+                identity,
+                status.leader,
+                last,
+                status.committed,
+                status.revision,
+            );
+            let found = match visibility {
+                0 => Evidence::Running(status),
+                1 => Evidence::Listening,
+                _ => Evidence::Unreachable,
+            };
+            evidence.push((id, found));
+        }
+        let is_safe = may_serve.is_none() || check_recovery(survivor.summary(), &evidence).is_err();
+        self.facts.expect("recover.apart", is_safe, || {
+            let peers = evidence.iter().map(|(id, found)| {
+                let state = match found {
+                    Evidence::Down => "down",
+                    Evidence::Unreachable => "unreachable",
+                    Evidence::Listening => "listening",
+                    _ => "running",
+                };
+                format!("{} {state}", show::member(*id))
+            });
+            let leader = may_serve.map(show::member).unwrap_or_default();
+            format!(
+                "recovery was allowed while {leader} was still leader, which risks split brain; \
+                 the safety check saw {}",
+                show::list(peers)
+            )
+        })
+    }
+
+    /// What a member's disk holds, of which all that it knew to be committed must be what the log makes.
+    fn read_survivor(&mut self, member: MemberId) -> Result<Option<Survivor>, Violation> {
+        let lease = self.lease_config();
+        let read = |last: Option<u64>| {
+            let disk = self.machines[&member].disk.durable_copy();
+            let is_included = |index| last.is_none_or(|last| index <= last);
+            Survivor::read(disk, self.wal_options(), lease, 1, |_, entry| {
+                is_included(entry.index)
+            })
+        };
+        let read = |last| match read(last) {
+            Ok(found) => Ok(Some(found)),
+            // It has only begun to be founded, or to join.
+            Err(OfflineError::NoMember) => Ok(None),
+            Err(OfflineError::NotAMember(_)) if self.machines[&member].joins => Ok(None),
+            Err(error) => {
+                let detail = format!(
+                    "recovery cannot read the data directory of {}: {error}",
+                    show::member(member)
+                );
+                Err(Violation::new("recover.kept", detail))
+            }
+        };
+        let Some(found) = read(None)? else {
+            return Ok(None);
+        };
+        let committed = found.summary().committed;
+        // The image may be ahead of what the log says.
+        let Some(known) = read(Some(committed.0))? else {
+            return Ok(Some(found));
+        };
+        let index = known.summary().last;
+        self.facts.expect("recover.kept", index >= committed, || {
+            format!(
+                "{} knew that index {} was committed, but recovery keeps its log only up to index \
+                 {}",
+                show::member(member),
+                committed.0,
+                index.0
+            )
+        })?;
+        if index.0 >= self.options.members && index.0 <= self.ledger.last() {
+            let job = SharedJob::new(known.checkpoint());
+            let (snapshot, _) = stream_snapshot(&job).expect("nobody else has the store");
+            self.check_snapshot_contents(member, index.0, snapshot)?;
+        }
+        Ok(Some(found))
+    }
+
+    /// The survivor's data become a new cluster, which must work soon.
+    fn check_recovered_cluster(
+        &mut self,
+        number: usize,
+        survivor: Survivor,
+    ) -> Result<(), Violation> {
+        let old = survivor.own().clone();
+        let token = format!("recovered-{number}");
+        let id = member_id(&old.peer_urls, &token, None);
+        let own = Metadata {
+            member: id,
+            cluster: cluster_id(&[id]),
+        };
+        let is_known = self.machines.contains_key(&id) || own.cluster == self.cluster;
+        self.facts.expect("recover.apart", !is_known, || {
+            format!(
+                "the recovered cluster reuses an ID from the old cluster ({})",
+                show_ids(own)
+            )
+        })?;
+        let revision = survivor.summary().revision;
+        let plan = RestorePlan {
+            members: vec![MemberRecord { id, ..old }],
+            own,
+            log: self.wal_options(),
+            bumped: Some(Revision(revision.0 + REVISION_BUMP)),
+        };
+        let stream = Stream::new(self.seed, Purpose::Disk, u64::MAX - number as u64);
+        let disk = SimDisk::new(stream, DiskFaults::default());
+        let violation = |detail: String| Violation::new("recover.works", detail);
+        let written = survivor.restore(disk.clone(), &plan, &mut NoopObserver);
+        written.map_err(|error| {
+            violation(format!(
+                "recovery cannot write the new data directory: {error}"
+            ))
+        })?;
+        let opened = replica::open(disk, self.wal_options());
+        let Ok(Opened::Ready(found)) = opened else {
+            return Err(violation(
+                "the recovered data directory cannot be opened".to_owned(),
+            ));
+        };
+        let lease = self.lease_config();
+        let (recovered, replica) = found
+            .recover(lease)
+            .map_err(|error| violation(format!("the recovered member fails to start: {error}")))?;
+        let is_own = replica.metadata() == own;
+        self.facts.expect("recover.apart", is_own, || {
+            format!(
+                "the recovered member has the wrong IDs: {}, expected {}",
+                show_ids(replica.metadata()),
+                show_ids(own)
+            )
+        })?;
+        // Any machine's configuration will do, but for the ids.
+        let machine = *self.machines.keys().next().expect("there are machines");
+        let config = Config {
+            member: id,
+            cluster: own.cluster,
+            request_ids: RequestIds::new(id, 1, 0, 2),
+            ..self.node_config(machine, 1)
+        };
+        let node = Node::new(config, recovered, Time::default());
+        let write_result = write_alone(node, replica);
+        let works = match &write_result {
+            Some(Ok(next)) => *next == revision.0 + REVISION_BUMP + 1,
+            // Alarms and users are those of the old cluster.
+            Some(Err(rejection)) => matches!(
+                rejection,
+                RequestError::NoSpace | RequestError::Corrupt | RequestError::UserEmpty
+            ),
+            None => false,
+        };
+        self.facts.expect("recover.works", works, || {
+            let outcome = match &write_result {
+                Some(Ok(next)) => format!(
+                    "returned revision {next}, expected revision {}",
+                    revision.0 + REVISION_BUMP + 1
+                ),
+                Some(Err(error)) => format!("failed with {}", show::error(error)),
+                None => "did not complete within two minutes".to_owned(),
+            };
+            format!("the first write to the recovered cluster {outcome}")
+        })
+    }
+}
+
+/// Lets a member run alone until it has answered a write. Gives its revision then.
+fn write_alone(mut node: Node, mut replica: Replica<SimDisk>) -> Option<Result<i64, RequestError>> {
+    let ticket = Ticket(1 << 60);
+    let put = pb::InternalRaftRequest {
+        header: Some(pb::RequestHeader {
+            id: ticket.0,
+            ..pb::RequestHeader::default()
+        }),
+        put: Some(pb::PutRequest {
+            key: probe_key(),
+            ..pb::PutRequest::default()
+        }),
+        ..pb::InternalRaftRequest::default()
+    };
+    let put = Bytes::from(put.encode_to_vec());
+    let mut now = Time::default();
+    let mut is_proposed = false;
+    let mut outputs = Vec::new();
+    let mut completions = Vec::new();
+    while now < Time::default().after(RECOVERY_TIMEOUT) {
+        node.handle(now, Input::Wake);
+        if node.is_leader() && !is_proposed {
+            is_proposed = true;
+            let request = Request::Propose(put.clone());
+            node.handle(now, Input::Request { ticket, request });
+        }
+        for completion in completions.drain(..) {
+            node.handle(now, completion);
+        }
+        node.flush(&mut outputs);
+        node.check();
+        let mut work = Vec::new();
+        for output in outputs.drain(..) {
+            match output {
+                Output::Write(write) => work.push(Work::Append(write)),
+                Output::Reply {
+                    ticket: reply_ticket,
+                    result,
+                } if reply_ticket == ticket => {
+                    return Some(result.map(|_| node.view().revision().0));
+                }
+                _ => {}
+            }
+        }
+        if work.is_empty() {
+            now = now.after(Duration::from_millis(10));
+            continue;
+        }
+        replica.append(&mut work).ok()?;
+        replica.finish(&mut completions).ok()?;
+    }
+    None
+}
+
+fn show_ids(ids: Metadata) -> String {
+    format!(
+        "member ID {:x} and cluster ID {:x}",
+        ids.member.0, ids.cluster.0
+    )
+}
